@@ -150,6 +150,10 @@ class Request(BaseModel, Generic[Result]):
         """Return whether the request destroys data, in which case unknown or conflicting fields are refused (O671)."""
         return cls.verb.startswith("change.") and not cls.keeps_data
 
+    def reports_change(self, _result: Result, /) -> bool:
+        """Return whether the result claims that a change has been made, so that it must be durable first (O1200)."""
+        return self.verb.startswith("change.")
+
     @model_validator(mode="wrap")
     @classmethod
     def _explain(cls, fields: object, validate: Callable[[object], Self]) -> Self:

@@ -175,3 +175,7 @@ class Scrub(Request[ScrubStarted]):
     keeps_data = True
     server: Text | None = None
     """With partitioning, the name of the only server that replies. See `ServerInfo`."""
+
+    def reports_change(self, _result: ScrubStarted, /) -> bool:
+        """Return False, because a scrub changes no replicated state, and must start even if the store cannot write."""
+        return False

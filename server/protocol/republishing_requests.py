@@ -25,6 +25,10 @@ class Republished(Reply):
     full: str = ""
     """The name of a full channel for which a replay has had to wait."""
 
+    @property
+    def is_complete(self) -> bool:
+        return self.next > self.last
+
 
 class RepublishMessages(Request[Republished]):
     """Republishes messages `first` to `last` to `target`, which may be `channel`. A long range takes many requests."""
@@ -35,6 +39,9 @@ class RepublishMessages(Request[Republished]):
     target: Text
     first: Number = 1
     last: Number | None = None
+
+    def reports_change(self, result: Republished, /) -> bool:
+        return result.is_complete
 
 
 class CheckRepublish(Request[str]):
@@ -57,6 +64,9 @@ class ReplayDeadLetters(Request[Republished]):
     first: Number | None = None
     """Ignored. A replay starts at the oldest dead letter, because only a channel's oldest messages can be removed."""
     last: Number | None = None
+
+    def reports_change(self, result: Republished, /) -> bool:
+        return result.is_complete
 
     @classmethod
     def ignored(cls, _fields: Mapping[str, object], /) -> Iterable[str]:

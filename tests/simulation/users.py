@@ -310,7 +310,7 @@ class Users:
             match random.randrange(5):
                 case 0:
                     for one in (await command("read.channels") or {}).get("channels", ()):
-                        await command("change.channels.delete", id=one["id"])
+                        await command("change.channels.delete", id=one["id"], close_clients=True)
                 case 1:
                     await link.command("change.clients.close", client=random.choice(("scratch-p", "scratch-s")))
                 case 2:

@@ -113,13 +113,76 @@ class Administration:
         """Return whether the channel still exists, and is available to clients."""
         return self._channels.get(channel.name) is not None and channel.channel_id in self._state.channels_by_id
 
+    def subscribers(self, channel: Channel) -> Iterator[Client]:
+        """Yield the client of each online subscription, including those that are starting but not those that end."""
+        for subscription in self._unapplied.known_in(channel.channel_id):
+            if subscription is None or self._unapplied.is_ending(subscription):
+                continue
+            if (client := self._unapplied.client(subscription.client_id)) is not None:
+                yield client
+
     def delete_channel(
-        self, channel: Channel, last: int | None, done: Done, requester: Requester | None = None
+        self,
+        channel: Channel,
+        last: int | None,
+        done: Done,
+        requester: Requester | None = None,
+        *,
+        closed: list[Client] | None = None,
     ) -> None:
-        """Delete a channel with its messages and subscriptions (B336). Online subscribers receive nothing more.
+        """Delete a channel with its messages and subscriptions (B336).
 
         If `last` is given, the deletion is refused unless the channel still ends at that sequence.
+
+        The protocol cannot tell a client that its subscription has ended. An operator's deletion, which has a
+        `requester`, is therefore refused while the channel has subscribers (O582). If `closed` is given, their clients
+        are closed instead, and appended to it.
         """
+        name = channel.name
+        last_seq = self._check_deletion(channel, last)
+        if requester is not None and closed is None and (subscriber := next(self.subscribers(channel), None)):
+            text = (
+                f"client {format_value(subscriber.client_id)} subscribes to it, and would not notice the deletion: "
+                "stop the subscribers, or pass --close-clients (stan-admin 0.16.0 or later)"
+            )
+            raise RequestError(text, field="channel", value=name)
+
+        # Close the channel to clients now. The deletion is proposed after a mirror has had time to copy the remaining
+        # messages, and the subscriptions are stopped.
+        self._channels.close(name)
+        self._unproposed[name] = done
+        cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
+        queue_groups: dict[GroupKey, None] = {}
+
+        def applied(result: Result) -> None:
+            self._delivery.members_ended(queue_groups)
+            self._sweeper.deletion_decided(channel.channel_id)
+            done(result)
+
+        def steps() -> Iterator[None]:
+            for subscription in self._unapplied.known_in(channel.channel_id):
+                if subscription is not None:
+                    self._delivery.begin_ending(subscription)
+                    if subscription.queue_group:
+                        queue_groups[group_key(subscription)] = None
+                yield
+            del self._unproposed[name]
+            self._channels.delete(name, applied, requester or "", cost=cost)
+
+        def drained() -> None:
+            if closed is None:
+                self._shell.schedule_in_slices(steps())
+            else:
+                # The closes commit first. Otherwise a failover could leave clients without their subscriptions, and
+                # the repeated request would not find them.
+                self._close_subscribers(
+                    name, closed.append, lambda _result: self._shell.schedule_in_slices(steps()), is_clean=True
+                )
+
+        self._channels.bridge.drain(channel, last_seq, drained)
+
+    def _check_deletion(self, channel: Channel, last: int | None) -> int:
+        """Return the channel's last sequence. Raises RequestError unless that is `last`, or if it has a source."""
         name = channel.name
         if (feed := self._channels.feeds.get(name)) is not None:
             text = (
@@ -132,31 +195,7 @@ class Administration:
         if last is not None and last != last_seq:
             text = f"its last sequence is now {last_seq}, not {last}: stop its publishers, or pass --yes"
             raise RequestError(text, field="last", value=last)
-
-        # Close the channel to clients now. The deletion is proposed after a mirror has had time to copy the remaining
-        # messages, and the subscriptions are stopped.
-        self._channels.close(name)
-        self._unproposed[name] = done
-        cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
-        ending = self._unapplied.known_in(channel.channel_id)
-        queue_groups: dict[GroupKey, None] = {}
-
-        def applied(result: Result) -> None:
-            self._delivery.members_ended(queue_groups)
-            self._sweeper.deletion_decided(channel.channel_id)
-            done(result)
-
-        def steps() -> Iterator[None]:
-            for subscription in ending:
-                if subscription is not None:
-                    self._delivery.begin_ending(subscription)
-                    if subscription.queue_group:
-                        queue_groups[group_key(subscription)] = None
-                yield
-            del self._unproposed[name]
-            self._channels.delete(name, applied, requester or "", cost=cost)
-
-        self._channels.bridge.drain(channel, last_seq, lambda: self._shell.schedule_in_slices(steps()))
+        return last_seq
 
     def purge(self, channel: Channel, ends: Iterator[int], done: Done, note: str) -> None:
         """Remove a channel's oldest messages, with one log entry for each new first sequence that `ends` yields."""
@@ -213,6 +252,10 @@ class Administration:
 
         The digest that identifies each of their connections is appended to `digests`.
         """
+        self._close_subscribers(name, lambda client: digests.append(client.digest), done, is_clean=False)
+
+    def _close_subscribers(self, name: str, on_close: Callable[[Client], None], done: Done, *, is_clean: bool) -> None:
+        """With `is_clean`, the closes do not count against the clients' pending messages (B455)."""
         live = self._channels.by_name.get(name)
         open_closes = 1  # the loop below counts as one, so that `done` is not called before it has ended
 
@@ -229,8 +272,8 @@ class Administration:
                 client = None if subscription is None else self._unapplied.client(subscription.client_id)
                 if client is not None:
                     open_closes += 1
-                    digests.append(client.digest)
-                    self.close_client(client, closed)
+                    on_close(client)
+                    self._clients.disconnects.begin(client.client_id, closed, is_clean=is_clean)
                 yield
             closed(None)
 

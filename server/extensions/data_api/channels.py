@@ -13,6 +13,7 @@ from server.broker.removal_steps import first_seq_steps
 from server.broker.requests.administration import RangeRemoval
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from server.extensions.backlog import count_backlog
+from server.extensions.data_api.clients import sends_pings
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.protocol.backlog_requests import Backlog, ReadBacklog
 from server.protocol.data_api import InvalidValueError, format_value
@@ -28,7 +29,7 @@ from server.protocol.data_requests import (
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from server.protocol.sublist import Sublist
 from store.errors import CorruptionError, NotLoadedError
-from store.machine.state import Channel, Refusal, Result
+from store.machine.state import Channel, Client, Refusal, Result
 
 REPLY_MAX_CHANNELS: Final = 500
 """Maximum number of channels in one `read.channels` reply: about 200 KB if every name has 255 bytes."""
@@ -111,6 +112,7 @@ def _describe(port: BrokerPort, channel: Channel, first_kept: int) -> ChannelInf
         last=channel.last_seq,
         subscriptions=len(channel.subscription_ids) + channel.offline_groups,
         online=sum(subscriptions[number].is_online for number in channel.subscription_ids),
+        clients=len({client.client_id for client in port.admin.subscribers(channel)}),
         group=(port.options.partitioning and port.options.cluster_group) or None,
         first_kept=first_kept,
         stream=uncopied.destination,
@@ -144,8 +146,19 @@ def _delete(port: BrokerPort, request: DeleteChannelRequest, done: Respond[Delet
         done(Deleted(messages=0, subscriptions=0))
         return
     count = len(channel.subscription_ids) + channel.offline_groups
-    applied = replying(done, lambda: Deleted(messages=channel.count, subscriptions=count))
-    port.admin.delete_channel(channel, request.last, applied, request.requester)
+    closed: list[Client] = []
+
+    def reply() -> Deleted:
+        without_pings = sum(not sends_pings(client) for client in closed)
+        return Deleted(messages=channel.count, subscriptions=count, closed=len(closed), without_pings=without_pings)
+
+    port.admin.delete_channel(
+        channel,
+        request.last,
+        replying(done, reply),
+        request.requester,
+        closed=closed if request.close_clients else None,
+    )
 
 
 def _purge(port: BrokerPort, request: PurgeChannel, done: Respond[Purged]) -> None:

@@ -7,7 +7,8 @@ from typing import Final
 
 from server.broker.requests.administration import Durable
 from server.errors import RequestError
-from server.extensions.port import BrokerPort, Handlers, Respond, replying
+from server.extensions.data_api.clients import sends_pings
+from server.extensions.port import BrokerPort, Committed, Handlers, Respond, replying
 from server.protocol import stan_pb2
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import (
@@ -159,7 +160,7 @@ def _clients_of(port: BrokerPort, durable: Durable) -> list[DurableClient]:
         DurableClient(
             client=client.client_id,
             other_subscriptions=others,
-            sends_pings=bool(client.protocol and client.conn_id and client.ping_interval_s),
+            sends_pings=sends_pings(client),
         )
         for client, others in port.admin.clients_to_close(durable)
     ]
@@ -188,7 +189,10 @@ def _reset(port: BrokerPort, request: ResetDurable, done: Respond[Repositioned])
     start = _start_position(port, request)
     durable = _existing(_find_unchanged(port, request), request.id)
     port.admin.reset_durable(
-        durable, start, request.requester, lambda seq: done(seq if isinstance(seq, Refusal) else Repositioned(next=seq))
+        durable,
+        start,
+        request.requester,
+        lambda seq: done(seq if isinstance(seq, Refusal) else Committed(Repositioned(next=seq))),
     )
 
 
@@ -201,7 +205,7 @@ def _close_and_reset(port: BrokerPort, request: CloseAndReset, done: Respond[Clo
         durable,
         start,
         request.requester,
-        lambda seq: done(seq if isinstance(seq, Refusal) else ClosedAndReset(next=seq, closed=closed)),
+        lambda seq: done(seq if isinstance(seq, Refusal) else Committed(ClosedAndReset(next=seq, closed=closed))),
     )
 
 

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from server.broker.loading import after_load
 from server.broker.requests.administration import RangeRemoval
 from server.errors import RequestError
-from server.extensions.port import BrokerPort, Handlers, Respond
+from server.extensions.port import BrokerPort, Committed, Handlers, Respond
 from server.protocol import names, responses
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.dead_letter import DeadLetter
@@ -175,6 +175,7 @@ class Republisher:
     """What a replay is to remove, for the log."""
     _position: int = 0
     _chunks_in_flight: int = 0
+    _has_committed: bool = False
     _count: int = 0
     _added_bytes: int = 0
     _damage: list[tuple[int, int, str]] = field(default_factory=list)
@@ -239,6 +240,7 @@ class Republisher:
             if isinstance(result, Refusal):
                 self._refused(result.text, next_position)
             else:
+                self._has_committed = True
                 self.next_seq = next_position
                 self._count += count
             if self._chunks_in_flight == CHUNKS_IN_FLIGHT_MAX - 1 and not self._is_ended:
@@ -374,18 +376,17 @@ class Republisher:
         self.running.remove(self)
         if self.removal is not None and (self._reason or self.next_seq > self.last_seq):
             self.port.admin.end_removal(self.removal)
-        self.done(
-            Republished(
-                count=self._count,
-                next=self.next_seq,
-                last=self.last_seq,
-                damage=self._damage,
-                stopped=self._reason,
-                uncertain=self._uncertain,
-                outboxes=outboxes,
-                full=self._full,
-            )
+        reply = Republished(
+            count=self._count,
+            next=self.next_seq,
+            last=self.last_seq,
+            damage=self._damage,
+            stopped=self._reason,
+            uncertain=self._uncertain,
+            outboxes=outboxes,
+            full=self._full,
         )
+        self.done(Committed(reply) if self._has_committed else reply)
 
 
 def _check_name(port: BrokerPort, name: str) -> None:

@@ -9,7 +9,7 @@ from server.extensions.backlog import count_backlog
 from server.extensions.owners.census import STATUS_ATTEMPTS
 from server.extensions.owners.owners_pb2 import Claim, Report
 from server.extensions.owners.service import Owners
-from server.extensions.port import Handlers, Respond, replying
+from server.extensions.port import Committed, Handlers, Respond, replying
 from server.protocol.data_api import InvalidValueError
 from server.protocol.group_requests import (
     AssignChannel,
@@ -49,7 +49,7 @@ def _begin_assignment(owners: Owners, request: PlanAssignment | AssignChannel, d
     owners.port.shell.start(run, f"Assigning channel {quote(name)}", retry_s=None)
 
 
-async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment | Refusal:
+async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment | Committed[Assignment] | Refusal:
     reports: list[Report] = []
     await owners.census.take(reports.append, channel=name, attempts=STATUS_ATTEMPTS)
     if listed := await owners.census.find_listed(CLUSTER_GROUP + owners.group, [name], ()):
@@ -71,8 +71,10 @@ async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment 
             group for group, claim in claims.items() if claim.holding != Claim.NOTHING and group != owners.group
         ),
     )
-    result = None if is_planned else await owners.assign(operation, is_owner_lost=not plan.is_last_owner_running)
-    return result if isinstance(result, Refusal) else plan
+    if is_planned:
+        return plan
+    result = await owners.assign(operation, is_owner_lost=not plan.is_last_owner_running)
+    return result if isinstance(result, Refusal) else Committed(plan)
 
 
 def _read_stale_copy(owners: Owners, request: ReadStaleCopy, done: Respond[StaleCopyRange]) -> None:

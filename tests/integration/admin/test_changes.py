@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from server.protocol.responses import CLIENT_REPLACED
 from tests.support.clients.builds import python_client
 from tests.support.clients.raw_client import RawClient
 from tests.support.clients.worker import ClientWorker, data_of, publish_all
@@ -26,7 +27,7 @@ def run(server, *arguments, how=in_process):
 
 @pytest.mark.spec("O582", "O583")
 def test_clients_continue_after_a_purge_or_a_delete(server, program, names):
-    """A subscriber of a purged channel keeps receiving. After a delete, its client can subscribe again."""
+    """A subscriber of a purged channel keeps receiving. A delete is refused until it has unsubscribed."""
     with ClientWorker(program, names) as client:
         client.connect(server.url, names)
         client.subscribe("auto", names, "first")
@@ -39,6 +40,9 @@ def test_clients_continue_after_a_purge_or_a_delete(server, program, names):
         client.call("acked", "ack", "slow", 1)
         assert data_of(client.wait_messages("auto", 4)) == ["1", "2", "3", "4"]
         assert data_of(client.wait_messages("slow", 2)) == ["1", "4"]
+        assert "pass --close-clients" in run(server, "channels", "delete", names, "--yes").err
+        for name in ("auto", "slow"):
+            client.call("unsubscribed", "unsubscribe", name)
         assert run(server, "channels", "delete", names, "--yes").out == "deleted: 1 channel, 1 message\n"
         publish_all(client, names, "new")
         client.subscribe("again", names, "first")
@@ -48,13 +52,19 @@ def test_clients_continue_after_a_purge_or_a_delete(server, program, names):
         client.call("closed", "close")
 
 
+@pytest.mark.spec("O582", "O1202")
 @pytest.mark.asyncio
 async def test_channels_delete_lists_the_affected_channels_and_requires_confirmation(server):
     """Without a terminal to prompt on, the command fails unless it is given --yes."""
     async with await RawClient.connect(server.url, "me") as client:
         await asyncio.gather(*(client.publish_nowait(f"tmp.{number % 2}", b"x") for number in range(30)))
         await client.subscribe("tmp.0")
-        refused = await asyncio.to_thread(run, server, "channels", "delete", "tmp.*", how=stan_admin)
+        for mode in ("--yes", "--dry-run"):
+            refused = await asyncio.to_thread(run, server, "channels", "delete", "tmp.*", mode)
+            assert (refused.status, 'nothing was deleted, because channel "tmp.0" has' in refused.err) == (1, True)
+
+        words = ("channels", "delete", "tmp.*", "--close-clients")
+        refused = await asyncio.to_thread(run, server, *words, how=stan_admin)
         assert (refused.status, refused.out) == (1, "")
         assert refused.err == (
             "CHANNEL  MSGS  SUBS  ONLINE\n"
@@ -64,16 +74,16 @@ async def test_channels_delete_lists_the_affected_channels_and_requires_confirma
         )
         await asyncio.to_thread(answer, server, "n\n", 1)
         await asyncio.to_thread(answer, server, "y\n", 0)
+        assert (await client.ping()).error == CLIENT_REPLACED
         gone = await asyncio.to_thread(run, server, "channels", "delete", "tmp.*", "--yes")
         assert gone == (1, "", 'stan-admin: no channel matches "tmp.*"\n')
 
 
 def answer(server, keys, status):
     """Simulate an operator who answers the confirmation prompt."""
-    with Terminal("channels", "delete", "tmp.*", "--server", server.url) as terminal:
-        assert "Deleting 2 channels removes 30 messages, and 1 subscription (1 online). Continue?" in terminal.wait_for(
-            r"\[y/N\]: "
-        )
+    with Terminal("channels", "delete", "tmp.*", "--close-clients", "--server", server.url) as terminal:
+        prompt = terminal.wait_for(r"\[y/N\]: ")
+        assert "Deleting 2 channels removes 30 messages, and 1 subscription (1 online). It closes" in prompt
         terminal.press(keys)
         assert terminal.wait_end() == status
 
@@ -168,5 +178,5 @@ async def test_read_only_nats_user_gets_a_permissions_error_from_channels_delete
         assert refused.err.startswith(
             'stan-admin: not deleted: 1 channel; "orders": NATS server: Permissions Violation'
         )
-        kept = await asyncio.to_thread(run, server, "channels", "purge", "orders", "--keep", "1", *login)
-        assert kept.out == "purged: 0 channels, 0 messages\n"
+        kept = await asyncio.to_thread(run, server, "channels", "purge", "orders", "--keep", "1", "--dry-run", *login)
+        assert (kept.status, "removes no messages, and keeps 1" in kept.out) == (0, True)

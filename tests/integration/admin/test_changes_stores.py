@@ -54,7 +54,7 @@ async def test_channels_purge_completes_on_the_next_leader_if_the_leader_is_kill
                 reader = await client.subscribe("orders", start=pb.First, durable_name=name)
                 await reader.wait_until(lambda reader=reader: any(one.data == b"last" for one in reader.received))
                 assert reader.sequences[:2] == [first, first + 1]
-            deleted = await asyncio.to_thread(run, "channels", "delete", "orders")
+            deleted = await asyncio.to_thread(run, "channels", "delete", "orders", "--close-clients")
             assert deleted.out.startswith("deleted: 1 channel, ")
         assert bad_lines(nodes.running, allowed=(NO_QUORUM,)) == []
 

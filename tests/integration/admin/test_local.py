@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from server.admin.access import retries
 from server.admin.access.connection import ClusterAddress, run_connected
 from server.admin.access.monitors import open_monitors
 from server.monitoring.console.details import DETAILS, MESSAGES
@@ -188,3 +189,18 @@ def test_admin_commands_suggested_by_monitoring_reach_the_right_cluster_group_on
         author.kill()
         eu.wait_leader(other_than=author)
         assert paste(skips[3], "--yes").startswith("skipped message 4 ")
+
+
+@pytest.mark.spec("O1203")
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_command_on_a_node_without_a_quorum_fails_without_waiting_for_its_timeout(monkeypatch, is_leader):
+    monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 3600)
+    with ThreeNodes() as cluster:
+        survivor = cluster.wait_leader() if is_leader else cluster.followers()[0]
+        for node in cluster.running:
+            if node is not survivor:
+                node.kill()
+        if is_leader:  # a command that begins under the last lease finds a leader, and then waits for the next one
+            survivor.wait_for_log("finished leader stepdown actions")
+        done = in_process("channels", "purge", "orders", "--yes", "--server", f"local://{survivor.pid}")
+        assert (done.status, "no leader responds" in done.err, "unknown" in done.err) == (1, True, False)

@@ -6,11 +6,14 @@ from time import monotonic
 
 import pytest
 
+from server.admin.access import retries
 from server.protocol import stan_pb2 as pb
+from server.protocol.dead_letter import DeadLetter
 from tests.support.campaigns import kills
 from tests.support.clients.builds import python_client
 from tests.support.clients.raw_client import RawClient
 from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import page
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
@@ -55,6 +58,35 @@ def test_publish_during_an_outage_is_delivered_once_the_database_is_back(databas
         client.send("publish", names, "never-acked")
         server.wait_for_log("[ERR] STREAM: sql: ", since=since)
         assert server.stop() == 1  # a graceful stop would wait for the database
+
+
+async def leave_a_dead_letter(url: str) -> None:
+    """Leave the channel `dead` with one dead letter and the offline durable `d`."""
+    async with await RawClient.connect(url, "me") as client:
+        await client.close_subscription(await client.subscribe("dead", durable_name="d"))
+        await client.publish("dead", b"x", reply=DeadLetter("orders", 1, "d").encode())
+
+
+@pytest.mark.spec("O1200", "O1201")
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+@pytest.mark.parametrize(
+    ("line", "runs"), [("durables rm dead d", 1), ("channels purge dead", 2), ("dead-letters replay dead", 2)]
+)
+def test_removal_does_not_succeed_while_it_is_only_in_memory(
+    database: DatabaseServer, monkeypatch: pytest.MonkeyPatch, line: str, runs: int
+) -> None:
+    """Both the command's own retry and a second run find nothing left to remove."""
+    with ServerProcess(store="SQL", options=sql_options("postgres", database.created())) as server:
+        command = (*line.split(), "--yes", "--server", f"local://{server.pid}")
+        asyncio.run(leave_a_dead_letter(server.url))
+        assert in_process(*command, "--dry-run").status == 0
+
+        with database.paused(), monkeypatch.context() as patch:
+            patch.setattr(retries, "ATTEMPT_TIMEOUT_S", 0.2)
+            patch.setattr(retries, "REQUEST_TIMEOUT_S", 1.0)
+            for _ in range(runs):
+                done = in_process(*command)
+                assert (done.status, done.out) == (1, ""), done
 
 
 @pytest.mark.spec("O565", "B326")

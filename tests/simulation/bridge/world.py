@@ -140,7 +140,7 @@ class World(Simulation):
     def delete(self) -> None:
         if channel := self.checker.timeline.channel:
             self.checker.doomed.add(channel)
-            self._command("change.channels.delete", id=channel[1])
+            self._command("change.channels.delete", id=channel[1], close_clients=True)
 
     def move(self) -> None:
         """Begin to move the channel to the other cluster group."""

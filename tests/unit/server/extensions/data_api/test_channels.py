@@ -7,7 +7,7 @@ from server.config.model import StoreLimits
 from server.extensions.data_api.channels import PURGE_BUDGET_NS, REPLY_MAX_CHANNELS
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from store.entries.operations import DeleteChannel, Expire
+from store.entries.operations import CloseClient, DeleteChannel, Expire
 from store.errors import CorruptionError
 from tests.support.leader.data_requests import answers, ask, refusal, send
 from tests.support.leader.harness import assert_ended, leading
@@ -160,12 +160,13 @@ def test_deleting_a_channel_ends_its_subscriptions_and_the_next_use_recreates_it
     me.subscribe("foo", "one", group="g")
     me.subscribe("foo", "two", group="g")
     leader.take()
-    assert ask(leader, "change.channels.delete", **named(leader)) == {"messages": 5, "subscriptions": 4}
+    deleted = ask(leader, "change.channels.delete", **named(leader), close_clients=True)
+    assert deleted.items() >= {"messages": 5, "subscriptions": 4, "closed": 1}.items()
     state, roles = leader.store.state, leader.leadership.components
     assert (state.channels, state.subscriptions, state.groups) == ({}, {}, {})
     assert (roles.delivery.dispatchers, leader.parser.ack_subjects) == ({}, {})
-    assert me.end("unsub", "foo", "plain").error == responses.UNKNOWN_CHANNEL
-    assert me.end("subclose", "foo", "durable").error == responses.UNKNOWN_CHANNEL
+    assert state.clients == {}
+    me = leader.client()
     leader.take()
     me.publish("foo", 2)
     assert [frame.subject for frame in leader.take()] == ["acks", "acks"]
@@ -181,7 +182,6 @@ def test_operations_before_a_deletion_succeed_and_those_after_it_are_refused(lea
     leader.take()
     leader.log.is_applying_at_once = False
     me.publish("foo", 2)
-    leader.feed(me.subscribe_bytes("foo", "in"))
     send(leader, "change.channels.delete", **named(leader))
     me.publish("foo")
     leader.feed(me.subscribe_bytes("foo", "late"))
@@ -191,27 +191,49 @@ def test_operations_before_a_deletion_succeed_and_those_after_it_are_refused(lea
     leader.loop.run()
     assert answers(leader) == [{"result": {"messages": 5, "subscriptions": 0}}]
     assert [ack.error for ack in leader.pub_acks()] == ["", "", responses.CHANNEL_IS_BEING_DELETED]
-    assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == ""
     assert leader.answer("r.sub.late", pb.SubscriptionResponse).error == responses.CHANNEL_IS_BEING_DELETED
-    assert leader.seqs("in") == []
     assert leader.delivery().subscriptions == 0
     assert leader.store.state.channels == {}
 
 
 @pytest.mark.spec("O582")
-def test_subscribes_in_flight_at_a_deletion_are_answered_but_receive_nothing(leader):
+def test_subscribes_in_flight_prevent_a_deletion_unless_their_clients_are_closed(leader):
     me = leader.client()
     me.publish("foo", 2)
     leader.log.is_applying_at_once = False
     leader.feed(me.subscribe_bytes("foo", "plain") + me.subscribe_bytes("foo", "member", group="g"))
-    send(leader, "change.channels.delete", **named(leader))
+    assert look(leader, "foo")[0]["clients"] == 1
+    assert "pass --close-clients" in refusal(leader, "change.channels.delete", **named(leader))
+    send(leader, "change.channels.delete", **named(leader), close_clients=True)
     leader.log.is_applying_at_once = True
     leader.log.apply_next()
     leader.loop.run()
     assert leader.answer("r.sub.plain", pb.SubscriptionResponse).error == ""
     assert leader.seqs("plain") + leader.seqs("member") == []
     assert (leader.leadership.components.delivery.dispatchers, leader.parser.ack_subjects) == ({}, {})
-    assert answers(leader) == [{"result": {"messages": 2, "subscriptions": 0}}]
+    assert answers(leader)[0]["result"].items() >= {"messages": 2, "closed": 1}.items()
+
+
+@pytest.mark.spec("O582")
+@pytest.mark.parametrize("names", [{}, {"durable": "d"}, {"group": "g"}])
+def test_online_subscriber_prevents_a_deletion_and_keeps_receiving(leader, names):
+    me = leader.client()
+    me.subscribe("foo", "in", **names)
+    assert refusal(leader, "change.channels.delete", **named(leader)).startswith('client "me" subscribes to it')
+    me.publish("foo")
+    assert leader.seqs("in") == [1]
+    me.end("subclose", "foo", "in")
+    assert ask(leader, "change.channels.delete", **named(leader))["messages"] == 1
+    assert list(leader.store.state.clients) == ["me"]
+
+
+@pytest.mark.spec("O582")
+def test_subscribers_are_closed_before_the_deletion_is_proposed_and_other_clients_stay(leader):
+    leader.client("other").subscribe("bar", "elsewhere")
+    leader.client().subscribe("foo", "in")
+    ask(leader, "change.channels.delete", **named(leader), close_clients=True)
+    assert [[type(one) for one in entry] for entry in leader.log.applied[-2:]] == [[CloseClient], [DeleteChannel]]
+    assert list(leader.store.state.clients) == ["other"]
 
 
 @pytest.mark.spec("O661")
@@ -260,6 +282,7 @@ def test_channel_and_subscriptions_stay_if_leadership_ends_before_the_deletion_i
     me = leader.client()
     me.subscribe("foo", "in", durable="d")
     me.publish("foo", 2)
+    me.end("subclose", "foo", "in")
     leader.take()
     leader.log.is_applying_at_once = False
     send(leader, "change.channels.delete", **named(leader))
@@ -269,6 +292,7 @@ def test_channel_and_subscriptions_stay_if_leadership_ends_before_the_deletion_i
     assert_ended(leader)
     leader.log.is_applying_at_once = True
     leader.regain()
+    me.subscribe("foo", "in", durable="d")
     me.publish("foo")
     assert leader.seqs("in")[-1] == 3
 
@@ -278,7 +302,7 @@ def test_deletion_gets_not_leader_if_leadership_ends_while_subscriptions_are_sto
     for number in range(20):
         me.subscribe("foo", f"in{number}")
     leader.take()
-    send(leader, "change.channels.delete", runs=False, **named(leader))
+    send(leader, "change.channels.delete", runs=False, **named(leader), close_clients=True)
     leader.lose()
     leader.loop.run()
     assert answers(leader) == [{"error": responses.NOT_LEADER}]

@@ -4,7 +4,10 @@ import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.protocol.data_requests import MoveChannel, MoveStatus
+from server.extensions.data_api.service import BARRIER
+from server.protocol import responses
+from server.protocol.data_requests import MoveChannel, MoveDurable, MoveStatus
+from server.protocol.group_requests import Scrub, ScrubStarted
 from tests.support.leader.data_requests import answers, ask, refusal, send, send_bytes
 from tests.support.leader.harness import leading
 
@@ -97,3 +100,88 @@ def test_with_partitioning_only_the_channel_owner_answers_admin_requests_and_wil
         assert refusal(leader, "read.channels", channel="*") == (
             'channel cannot be "*", allowed: names without wildcards, since the channels are partitioned'
         )
+
+
+CHANGES = {
+    "change.channels.purge": {"id": 1, "first": 3},
+    "change.durables.remove": {"id": 1},
+    "change.durables.reset": {"id": 1, "to": "first"},
+    "change.durables.close_and_reset": {"id": 1, "next": 1},
+    "change.channels.delete": {"id": 1},
+    "change.messages.copy": {"target": "bar"},
+    "change.clients.close": {"client": "me"},
+}
+
+NOTHING_TO_DO = [
+    ("change.channels.purge", {"id": 1, "first": 0}),
+    ("change.channels.purge", {"id": 9, "first": 2}),
+    ("change.channels.delete", {"id": 9}),
+    ("change.durables.remove", {"id": 0}),
+    ("change.dead_letters.replay", {"last": 0}),
+    ("change.messages.copy", {"target": "bar", "last": 0}),
+]
+
+
+@pytest.fixture
+def stocked(leader):
+    """A leader whose channel `foo` has three messages and an offline durable. Both have the ID 1."""
+    me = leader.client()
+    me.publish("foo", 3)
+    me.subscribe("foo", "in", durable="d")
+    me.end("subclose", "foo", "in")
+    leader.loop.move(0.1)
+    return leader
+
+
+def resume_log(leader):
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+
+
+@pytest.mark.spec("O1200")
+@pytest.mark.parametrize("verb", CHANGES)
+def test_change_with_an_entry_of_its_own_needs_no_second_one(stocked, verb):
+    before = len(stocked.log.applied)
+    ask(stocked, verb, **CHANGES[verb], channel="foo")
+    (operations,) = stocked.log.applied[before:]
+    assert BARRIER not in operations
+
+
+@pytest.mark.spec("O1200")
+@pytest.mark.parametrize(("verb", "fields"), NOTHING_TO_DO)
+def test_request_with_nothing_to_do_succeeds_only_after_a_commit(stocked, verb, fields):
+    stocked.log.is_applying_at_once = False
+    send(stocked, verb, channel="foo", **fields)
+    assert answers(stocked) == []
+    resume_log(stocked)
+    assert [list(answer) for answer in answers(stocked)] == [["result"]]
+    assert list(stocked.log.applied[-1]) == [BARRIER]
+    assert stocked.store.state.channels["foo"].count == 3
+
+
+@pytest.mark.spec("O1200")
+def test_repeated_removal_has_an_unknown_outcome_if_the_first_never_commits(stocked):
+    stocked.log.is_applying_at_once = False
+    for _ in range(2):
+        send(stocked, "change.durables.remove", channel="foo", id=1)
+    assert answers(stocked) == []
+    stocked.lose()
+    stocked.loop.run()
+    assert answers(stocked) == [{"error": responses.OUTCOME_UNKNOWN}] * 2
+
+
+@pytest.mark.spec("O1200")
+@pytest.mark.parametrize(
+    ("kind", "fields", "result"),
+    [
+        (MoveChannel, {"channel": "foo", "to": "eu"}, MoveStatus(state="moving")),
+        (MoveDurable, {"channel": "foo", "id": 1, "poll": True}, None),
+        (Scrub, {}, ScrubStarted(started=["a"], refused={})),
+    ],
+)
+def test_polls_and_scrubs_are_answered_while_the_log_stalls(leader, kind, fields, result):
+    leader.leadership.components.extensions[-1].verbs[kind.verb] = kind, lambda _request, done: done(result)
+    leader.log.is_applying_at_once = False
+    send(leader, kind.verb, **fields)
+    assert [list(answer) for answer in answers(leader)] == [["result"]]

@@ -263,7 +263,7 @@ class World:
         self.ask("change.channels.purge", "jobs", first=self.random.randrange(PENDING // 2))
 
     def operator_deletes(self) -> None:
-        self.ask("change.channels.delete", self.random.choice(("wide", "letters")))
+        self.ask("change.channels.delete", self.random.choice(("wide", "letters")), close_clients=True)
 
     def ask(self, verb: str, name: str, **fields: object) -> None:
         channel = self.leader.store.state.channels.get(name)
