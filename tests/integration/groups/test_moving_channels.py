@@ -128,7 +128,7 @@ def test_refused_move_names_the_reason_and_leaves_the_channel_in_place(
             (channel, "e.u", 'to cannot be "e.u", allowed: the name of a cluster group'),
             ("orders.none", "us", 'there is no channel "orders.none" that can be moved'),
         ):
-            assert command(url, name, to=to).err == f"stan-admin: {error}\n"
+            assert command(url, name, "--accept-settings", to=to).err == f"stan-admin: {error}\n"
         assert command(url, channel, to="eu").status == 0  # it is there
         publish_all(client, channel, "two")
 
@@ -153,7 +153,7 @@ def test_move_to_a_wrong_cluster_group_can_be_cancelled(groups: dict[str, ThreeN
     with ClientWorker(c_client(), names) as client, ThreadPoolExecutor(1) as pool:
         client.connect(eu.url, names, CLUSTER_ID)
         publish_all(client, channel, "one")
-        first = pool.submit(command, eu.url, channel, to="nobody", run=stan_admin)
+        first = pool.submit(command, eu.url, channel, "--accept-settings", to="nobody", run=stan_admin)
         eu.wait_leader().wait_for_log(f'"{channel}", "to": "nobody"')
         move(eu.url, channel, to="eu")
         assert first.result().err == "stan-admin: the move was cancelled\n"

@@ -120,7 +120,10 @@ async def test_channel_moves_even_if_limits_remove_messages_before_they_are_copi
                 sequences = [message.sequence for message in await found.take(count)]
                 assert sequences == list(range(sequences[0], sequences[0] + count))
             assert (await publisher.publish("full", b"")).error == ""
-            back = await asyncio.to_thread(command, url, "full", to="one")
+            for options in (["--dry-run"], []):
+                back = await asyncio.to_thread(command, url, "full", *options, to="one")
+                assert (back.status, "pass --accept-settings" in back.err) == (1, True), back
+            back = await asyncio.to_thread(command, url, "full", "--accept-settings", to="one")
             assert 'group "one" would remove messages of "full": its max_msgs is 1000' in back.err
         assert "Reached limits" in one.log
         assert "Reached limits" not in two.log
