@@ -19,7 +19,7 @@ from server.protocol.group_requests import (
     ReadStaleCopy,
     StaleCopyRange,
 )
-from server.protocol.names import is_channel
+from server.protocol.names import NAME_MAX_BYTES, is_channel
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.machine.state import Channel, Refusal
 
@@ -36,7 +36,7 @@ def handlers(owners: Owners) -> Handlers:
 def _begin_assignment(owners: Owners, request: PlanAssignment | AssignChannel, done: Respond[Assignment]) -> None:
     name = request.channel
     if not is_channel(name) or name.startswith(INTERNAL_CHANNEL_PREFIX):
-        raise InvalidValueError("channel", name, "a channel name without wildcards")
+        raise InvalidValueError("channel", name, f"a channel name of at most {NAME_MAX_BYTES} bytes without wildcards")
 
     async def run() -> None:
         try:
