@@ -121,7 +121,7 @@ def test_journal_of_another_node_is_refused(folder, tmp_path):
 
 
 def test_encrypted_node_needs_its_key_and_the_backup_stays_encrypted(folder, tmp_path):
-    reencrypt(folder, OperatorKey(b"secret", cipher=Cipher.AES))
+    reencrypt(folder, OperatorKey(b"secret", cipher=Cipher.AES), log_path=journal(folder).parent)
     log(folder, published(31, 10), operator_key=key())
     with pytest.raises(EncryptionKeyError, match="key required"):
         back_up_survivor(folder, tmp_path / "new")
@@ -169,7 +169,7 @@ def admin(*words):
 @pytest.mark.parametrize(("pattern", "kept"), [("*.segment", 30), ("identity.json", 40), ("encryption.keys", 30)])
 @pytest.mark.parametrize("damage", [Path.unlink, lambda file: os.truncate(file, 0)], ids=["missing", "empty"])
 def test_lost_journal_file_fails_verify_and_is_listed_by_a_salvage(folder, tmp_path, pattern, kept, damage):
-    reencrypt(folder, OperatorKey(b"secret", cipher=Cipher.AES))
+    reencrypt(folder, OperatorKey(b"secret", cipher=Cipher.AES), log_path=journal(folder).parent)
     log(folder, published(31, 10), operator_key=key())
     damage(*journal(folder).glob(pattern))
     with pytest.raises((RaftError, StoreError), match="is damaged"):
