@@ -48,6 +48,9 @@ def verify(
     show_notes("warning", report.warnings)
     if (report.journal_last_index or 0) > report.index:
         typer.echo(UNCOUNTED_TEXT.format(report), err=True)
+    is_directory = report.created is None
+    if is_directory and report.doubts:
+        fail(f'"{path}" is intact, but may lack acknowledged messages, because {"; ".join(report.doubts.values())}')
     if fail_if_empty and not report.messages:
         name = "the backup" if path == STANDARD_STREAM else f'"{path}"'
         fail(f"{name} is intact, but has no messages: a server that has lost its data starts empty")

@@ -12,7 +12,7 @@ from server.errors import BackupError, DataError
 from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.source import VERIFYING, Source, check_backup, open_backup
-from server.storage.directory.location import find_data_paths
+from server.storage.directory.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
@@ -49,7 +49,10 @@ class VerifiedContents:
     warnings: Sequence[str] = ()
     """The reasons why acknowledged messages may be missing, although no damage was found."""
     doubts: Mapping[str, str] = field(default_factory=dict)
-    """The reasons why the backup's command has failed although it wrote the file. See `Manifest`."""
+    """For a backup, the reasons why its command has failed although it wrote the file (see `Manifest`).
+
+    For a data directory, the reasons why it lacks messages of its cluster although it is intact.
+    """
 
 
 def count_subscriptions(state: State) -> int:
@@ -119,7 +122,17 @@ def _verify_directory(path: Path, operator_key: OperatorKey | None, begin: Begin
     finally:
         lock.unlock()
     warnings = [*paths.warnings(), *([INCOMPLETE] if checked.state.is_incomplete else ())]
-    return replace(report(str(path), checked, None, last_index), warnings=warnings)
+    doubts = _doubts(paths, checked.state)
+    return replace(report(str(path), checked, None, last_index), warnings=warnings, doubts=doubts)
+
+
+def _doubts(paths: DataPaths, state: State) -> dict[str, str]:
+    doubts = {}
+    if paths.is_diverged:
+        doubts["diverged"] = "the node has diverged: see `stan-admin manual repair a-diverged-node`"
+    if state.is_incomplete:
+        doubts["incomplete"] = "the node has not caught up: start the node, and wait until it is ready"
+    return doubts
 
 
 def verify_journal(directory: Path, incarnation: str, applied_index: int, keyring: Keyring | None) -> int:
