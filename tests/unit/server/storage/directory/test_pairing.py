@@ -99,6 +99,16 @@ def test_copy_of_a_stopped_node_is_rewritten_only_with_its_own_log(running, comm
     assert files("node") == before
 
 
+@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.spec("O1082")
+def test_restored_node_is_rewritten_before_its_first_start(backup, tmp_path, monkeypatch, command):
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("node/store"), Clustered(log_path="node/log"))
+    shutil.copytree("node", "copy")
+    assert "may be a copy" in admin(f"{command} --dir copy/store").err
+    assert admin(f"{command} --dir node/store").status == 0
+
+
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("copy", ["node/store.bak", "far/away/store"])
 @pytest.mark.spec("O1075")
@@ -121,6 +131,7 @@ def test_journal_of_a_running_node_is_refused_even_if_it_is_named(running):
 def test_directory_that_was_moved_away_leaves_its_successor_unchanged(running, backup, option):
     Path("node").rename("old")
     restore(backup, Path("node/store"), Clustered(log_path="node/log"))
+    forget_directories()  # the record would cause an earlier refusal
     before = files("node")
     assert "does not belong" in admin(f"compact --dir old/store {option}").err
     assert files("node") == before
