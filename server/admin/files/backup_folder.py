@@ -20,6 +20,7 @@ from server.storage.backup.folder import (
     list_backups,
     may_continue,
     other_member,
+    precedes,
     prefix_of,
     series_name,
 )
@@ -84,6 +85,7 @@ def backups(
 def check_last_match(paths: Sequence[str]) -> None:
     """Exit with an error if a backup among `paths` may have data which the last one lacks (O1184)."""
     files = [dataclasses.replace(describe(Path(path)), name=path) for path in paths]
+    files = [file for file in files if not precedes(file, files[-1])]
     if skipped := [f"{name} is {mark}" for name, mark in _marks(files).items()]:
         fail(
             f"the last match, {paths[-1]}, may lack data that another backup has: {'; '.join(skipped)}."

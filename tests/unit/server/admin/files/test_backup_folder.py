@@ -466,3 +466,18 @@ def test_last_match_refuses_to_skip_a_backup_that_may_have_more_data(member, add
         assert f"{first} is {mark}" in done.err
         assert not (tmp_path / "data").exists()
         assert admin("restore", last, *options).status == 0
+
+
+@pytest.mark.parametrize(("lead", "status"), [(1, 0), (-1, 1)])
+@pytest.mark.spec("O1184")
+def test_last_match_skips_a_replaced_node_once_its_successor_is_ahead(add, tmp_path, monkeypatch, lead, status):
+    replaced, successor = add("lost", "current")
+    before = describe(replaced)
+    assert before.genesis not in (None, describe(successor).genesis)
+
+    def in_one_cluster(path):
+        index = before.index + (lead if path == successor else 0)
+        return dataclasses.replace(describe(path), genesis=before.genesis, index=index)
+
+    monkeypatch.setattr("server.admin.files.backup_folder.describe", in_one_cluster)
+    assert admin("restore", tmp_path / "stan.*.backup", "--last-match", "--dir", tmp_path / "data").status == status
