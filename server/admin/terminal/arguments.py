@@ -32,6 +32,7 @@ KEEPING_DATA: Final = frozenset(
         "dead-letters replay",
         "encrypt",
         "messages copy",
+        "record-backup",
         "restore",
     )
 )

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from server.storage.backup import create
 from server.storage.backup.file import FORMAT_VERSION
 from server.storage.backup.records import decode_records, encode_record, encode_start
 from server.storage.backup.restore import restore
@@ -14,7 +13,7 @@ from store.errors import CorruptionError, FormatVersionError
 from store.lmdb import layout, records
 from store.lmdb.layout import Record
 from tests.support.stores.backup_files import read_backup, seal
-from tests.unit.server.storage.backup.backups import make_backup
+from tests.unit.server.storage.backup.backups import back_up, make_backup
 
 SAMPLE = [Record(layout.META, b"a", b""), Record(layout.MESSAGES, b"a", b"value")]
 
@@ -46,7 +45,7 @@ def test_partial_record_is_refused():
 def test_messages_have_the_same_bytes_in_the_backup_of_another_file(tmp_path):
     first = make_backup(tmp_path)
     restore(first, tmp_path / "data")
-    create.make_backup(tmp_path / "data", tmp_path / "second", wait_s=0)
+    back_up(tmp_path / "data", tmp_path / "second")
     blocks = b"".join(encode_record(one) for one in records_in(first) if one.database == layout.MESSAGES)
     assert len(blocks) > 30 * 500
     assert blocks in (tmp_path / "second").read_bytes()
