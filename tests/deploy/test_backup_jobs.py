@@ -92,6 +92,20 @@ def test_backup_job_has_a_deadline_that_ends_before_the_next_night():
     assert repr(cron_job["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"]) == "2000000"
 
 
+def test_backup_job_is_not_retried_after_it_has_written_a_backup_that_may_be_incomplete(backups):
+    manifest = yaml.safe_load((REPOSITORY / "deploy/k8s/components/backup/cron-job.yaml").read_text())
+    chart = chart_job("stan-backup", schedule="@daily")
+    done = run(chart, backups, f"--dir={backups.parent / 'current'}")
+    assert len(list(backups.iterdir())) == 1
+
+    for cron_job in (manifest, chart):
+        pod = pod_of(cron_job)
+        codes = {"containerName": pod["containers"][0]["name"], "operator": "In", "values": [done.returncode]}
+        policy = cron_job["spec"]["jobTemplate"]["spec"]["podFailurePolicy"]
+        assert policy == {"rules": [{"action": "FailJob", "onExitCodes": codes}]}
+        assert pod["restartPolicy"] == "Never"  # Kubernetes refuses the policy otherwise
+
+
 def test_last_backup_of_an_earlier_store_is_kept_and_named(backups):
     files = add_daily(backups, "lost", "lost", "current", "current", "current")
     done = back_up(backups, keep=2)

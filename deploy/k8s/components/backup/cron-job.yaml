@@ -11,6 +11,11 @@ spec:
         app.kubernetes.io/name: stan-backup
     spec:
       backoffLimit: 2
+      # Only a pod that was killed is retried. A backup that may be incomplete exits with 1, and each retry would add a file.
+      podFailurePolicy:
+        rules:
+          - action: FailJob
+            onExitCodes: {containerName: stan-admin, operator: In, values: [1]}
       # A Job whose pod cannot start would otherwise block all later ones.
       activeDeadlineSeconds: 72000
       template:
