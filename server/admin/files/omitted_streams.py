@@ -4,17 +4,21 @@ The node's directory shows only what that node stores on disk. Memory streams, a
 replica on this node, appear only in the `/jsz` endpoint of the nodes that have them.
 """
 
+import json
 import os
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from server.admin.access.monitoring_client import Entry, Monitor, MonitorError
+from server.broker.limits.protection import recorded_fields
 from server.config.units import quote
 from server.extensions.jetstream.binding import binding_of
+from server.extensions.jetstream.streams import has_channel_limits
 from server.runtime.background import start_in_thread
 from server.storage.streams import layout
 from store.machine.state import Channel
@@ -30,6 +34,18 @@ class Stream:
     consumers: set[str] = field(default_factory=set)
     last_seq: int = 0
     """The highest sequence that a node has reported, or 0 if only the directory is known."""
+    config: Entry | None = None
+    """The stream's configuration, or None if only an encrypted file has it."""
+
+    def may_outlast(self, channel: Channel) -> bool:
+        """Return whether this mirror's stream may keep messages that its channel has removed.
+
+        This compares settings, because first sequences differ at random while both sides remove messages.
+        """
+        if channel.first_seq == 1:
+            return False
+        removes_acked = recorded_fields(channel).get("remove_acked", False)
+        return removes_acked or self.config is None or not has_channel_limits(self.config)
 
 
 @dataclass(slots=True)
@@ -45,8 +61,11 @@ class EmbeddedStreams:
         """The name of each consumer, after that of its stream."""
         return sorted(f"{name}.{one}" for (_, name), stream in self.streams.items() for one in stream.consumers)
 
-    def add(self, account: str, name: str, consumers: Iterable[str] = (), last_seq: int = 0) -> None:
+    def add(
+        self, account: str, name: str, config: Entry | None, consumers: Iterable[str] = (), last_seq: int = 0
+    ) -> None:
         stream = self.streams.setdefault((account, name), Stream())
+        stream.config = config or stream.config
         stream.consumers.update(consumers)
         stream.last_seq = max(stream.last_seq, last_seq)
 
@@ -55,18 +74,23 @@ class EmbeddedStreams:
 
         The channels must have been read after the streams.
         """
-        mirrored_to: dict[str, int] = {}
+        mirrored: dict[str, tuple[Channel, int]] = {}
         for channel in channels:
             binding = binding_of(channel)
             if binding is not None and not (binding.reversed_at or binding.blocked_at):
-                mirrored_to[binding.stream] = channel.last_seq + binding.offset
+                mirrored[binding.stream] = channel, channel.last_seq + binding.offset
 
         accounts = Counter(name for _, name in self.streams)
         names = []
         for (_, name), stream in self.streams.items():
-            # A binding does not name its account. It also outlives its mirror, after which others may publish.
-            is_mirror = name in mirrored_to and accounts[name] == 1 and stream.last_seq <= mirrored_to[name]
-            if not is_mirror:
+            # A binding does not name its account.
+            if name not in mirrored or accounts[name] > 1:
+                names.append(name)
+                continue
+
+            # A binding also outlives its mirror, after which others may publish.
+            channel, last_mirrored = mirrored[name]
+            if stream.last_seq > last_mirrored or stream.may_outlast(channel):
                 names.append(name)
         return sorted(names)
 
@@ -77,7 +101,7 @@ def find_streams(data_directory: Path, monitors: Sequence[Monitor], *, is_runnin
     directory = layout.location_of(data_directory)
     for stream in layout.streams(directory):
         consumers = (consumer.name for consumer in layout.consumers_of(stream))
-        found.add(layout.account_of(stream), stream.name, consumers)
+        found.add(layout.account_of(stream), stream.name, _read_config(stream), consumers)
 
     queries = [start_in_thread(partial(_query, monitor)) for monitor in monitors]
     reports = {report["server_id"]: report for query in queries if (report := query.result()) is not None}
@@ -96,6 +120,13 @@ def find_streams(data_directory: Path, monitors: Sequence[Monitor], *, is_runnin
     return found
 
 
+def _read_config(stream: Path) -> Entry | None:
+    config: Entry | None = None
+    with suppress(OSError, ValueError):  # it is encrypted
+        config = json.loads((stream / layout.META_FILE).read_bytes())
+    return config
+
+
 def _query(monitor: Monitor) -> Entry | None:
     """Return a node's report of its JetStream, or None if it is down, or its NATS server has no monitoring port."""
     try:
@@ -109,7 +140,7 @@ def _add_report(found: EmbeddedStreams, report: Entry) -> None:
     for account in report.get("account_details") or ():
         for stream in account.get("stream_detail") or ():
             consumers = (one["name"] for one in stream.get("consumer_detail") or () if not _is_transient(one))
-            found.add(account["id"], stream["name"], consumers, stream["state"]["last_seq"])
+            found.add(account["id"], stream["name"], stream.get("config"), consumers, stream["state"]["last_seq"])
 
 
 def _is_transient(consumer: Entry) -> bool:

@@ -236,6 +236,11 @@ def _is_managed(config: Info, key: str) -> bool:
     return metadata_of(config).get(f"stan.{key}") == str(config[key])
 
 
+def has_channel_limits(config: Info) -> bool:
+    """Return whether this server keeps all limits of a stream equal to those of its channel."""
+    return all(key in config and _is_managed(config, key) for key in ("max_msgs", "max_bytes", "max_age"))
+
+
 def room_of(info: Info, limits: EffectiveLimits) -> float:
     """Return how many bytes may be written to a stream before it needs `max_bytes`, which may be infinitely many."""
     if info["config"]["max_bytes"] > 0 or not limits.max_bytes or not _is_managed(info["config"], "max_bytes"):

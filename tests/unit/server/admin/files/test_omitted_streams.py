@@ -1,11 +1,13 @@
 """Which streams and consumers of the embedded JetStream a backup finds, and which of them a mirror can refill."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
 
 from server.admin.access.monitoring_client import MonitorError
 from server.admin.files.omitted_streams import EmbeddedStreams, find_streams
+from server.broker.limits.protection import SETTINGS_KEY
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.status import BINDING_KEY
 from server.storage.streams.layout import record_location
@@ -78,8 +80,33 @@ def test_directory_that_is_not_mounted_here_may_have_streams(tmp_path):
 )
 @pytest.mark.spec("O762")
 def test_mirror_refills_only_a_stream_that_has_nothing_else(fields, last_seq, accounts, is_refillable):
-    channel = SimpleNamespace(last_seq=10, extension_state={BINDING_KEY: Binding(stream="orders", **fields).encode()})
+    channel = SimpleNamespace(
+        first_seq=1, last_seq=10, extension_state={BINDING_KEY: Binding(stream="orders", **fields).encode()}
+    )
     found = EmbeddedStreams()
     for account in accounts:
-        found.add(account, "orders", last_seq=last_seq)
+        found.add(account, "orders", None, last_seq=last_seq)
     assert (found.unrefillable([channel]) == []) == is_refillable
+
+
+LIMITS = {"max_msgs": 5, "max_bytes": -1, "max_age": 0}
+MANAGED = LIMITS | {"metadata": {f"stan.{key}": str(value) for key, value in LIMITS.items()}}
+
+
+@pytest.mark.parametrize(
+    ("content", "state", "is_refillable"),
+    [
+        pytest.param(json.dumps(MANAGED).encode(), {}, True, id="the channel's limits"),
+        pytest.param(json.dumps(MANAGED | {"max_msgs": -1}).encode(), {}, False, id="its own limits"),
+        pytest.param(json.dumps(MANAGED).encode(), {SETTINGS_KEY: b"[0, 0, 0, 0, true]"}, False, id="work queue"),
+        pytest.param(b"\x9c\xff\x01", {}, False, id="encrypted"),
+    ],
+)
+@pytest.mark.spec("O762")
+def test_mirror_cannot_refill_a_stream_that_outlasts_its_channel(tmp_path, content, state, is_refillable):
+    stream = tmp_path / "jetstream/jetstream/$G/streams/orders"
+    stream.mkdir(parents=True)
+    (stream / "meta.inf").write_bytes(content)
+    state = state | {BINDING_KEY: Binding(stream="orders").encode()}
+    channel = SimpleNamespace(first_seq=6, last_seq=10, extension_state=state)
+    assert (find_streams(tmp_path, [], is_running=True).unrefillable([channel]) == []) == is_refillable
