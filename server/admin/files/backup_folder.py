@@ -46,7 +46,7 @@ COLUMNS: Final = (
 )
 
 _MARKS: Final = {
-    Verdict.EARLIER_STORE: "the last backup of an earlier store",
+    Verdict.EARLIER_STORE: "the last backup of an earlier store, or of another server",
     Verdict.OUT_OF_ORDER: "possibly the last backup of its store, whose times and log indexes disagree",
 }
 

@@ -70,17 +70,21 @@ def room_for(new: BackupFile, files: Sequence[BackupFile], keep: int | None, mis
 def last_backups(files: Sequence[BackupFile]) -> dict[str, Verdict]:
     """Return the verdict on the last backup of each store, by name. The newest file comes last in `files`.
 
-    That is the one with the highest index. If another comes later, it counts too, because either can be the right one.
+    For the stores other than the newest file's, these are the files that `--keep` never removes.
     """
     backups = [file for file in files if file.store is not None]
     if not backups:
         return {}
     newest = backups[-1]
-    latest = {file.store: file for file in backups}
-    highest = {file.store: file for file in sorted(backups, key=lambda file: file.index or 0)}
+    stores: dict[str | None, list[BackupFile]] = {}
+    for file in backups:
+        stores.setdefault(file.store, []).append(file)
 
-    verdicts = {file.name: Verdict.OUT_OF_ORDER for file in (*latest.values(), *highest.values())}
-    verdicts.update((file.name, Verdict.EARLIER_STORE) for file in highest.values() if file.store != newest.store)
+    verdicts: dict[str, Verdict] = {}
+    if (highest := _highest(stores.pop(newest.store))) is not None:
+        verdicts[highest.name] = Verdict.OUT_OF_ORDER
+    for others in stores.values():
+        verdicts |= _last_of_other(others)
     verdicts[newest.name] = Verdict.NEWEST
     return verdicts
 
@@ -138,7 +142,15 @@ def _judge_other(backups: Sequence[BackupFile], successors: Sequence[BackupFile]
         verdicts = dict.fromkeys(verdicts, Verdict.SURPLUS)
     elif len(successors) >= keep:  # copies of an idle store, which may be empty, replace only other copies
         verdicts |= dict.fromkeys(_duplicates(backups), Verdict.SURPLUS)
+    return verdicts | _last_of_other(backups)
 
+
+def _last_of_other(backups: Sequence[BackupFile]) -> dict[str, Verdict]:
+    """Return the verdicts on the last of another store's `backups`, and on its last good one.
+
+    The last has the highest index. If another comes later, it counts too, because either can be the right one.
+    """
+    verdicts = {}
     for candidates in (backups, [file for file in backups if not file.doubts]):
         if (highest := _highest(candidates)) is not None:
             verdicts[candidates[-1].name] = Verdict.OUT_OF_ORDER

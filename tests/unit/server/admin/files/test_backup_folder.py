@@ -86,7 +86,7 @@ def test_last_backup_of_each_earlier_store_is_kept_and_named(add, back_up, tmp_p
     def named(note):
         return [tmp_path / line.split()[0] for line in done.out.splitlines() if line.rstrip().endswith(note)]
 
-    assert named("the last backup of an earlier store") == [files[1], files[3]]
+    assert named("the last backup of an earlier store, or of another server") == [files[1], files[3]]
     assert named("removed") == [files[0], files[2], files[4], files[5]]
 
 
@@ -440,6 +440,16 @@ def test_listings_mark_the_last_backup_of_an_earlier_store_in_each_series(add, t
         assert [line.split()[0] for line in done.out.splitlines() if "earlier store" in line] == [last.name]
 
 
+@pytest.mark.spec("O1184")
+def test_listing_marks_the_same_last_backups_as_keep(add, back_up, stores, tmp_path):
+    _, complete = add("lost", "lost")
+    assert admin("backup", "--into", tmp_path, "--dir", stores / "lost").status == 1
+    doubtful = files_in(tmp_path)[-1].rename(tmp_path / "stan.20210101T030000Z.backup")
+    for done in (back_up("--keep", 1), admin("backups", tmp_path)):
+        marked = [line.split()[0] for line in done.out.splitlines() if "the last backup of" in line]
+        assert marked == [complete.name, doubtful.name]
+
+
 def test_store_of_another_member_is_not_an_earlier_one(add, tmp_path, monkeypatch):
     peer, _ = add("lost", "current")
     members = {"other": describe(peer).store}
@@ -450,7 +460,7 @@ def test_store_of_another_member_is_not_an_earlier_one(add, tmp_path, monkeypatc
 @pytest.mark.parametrize(
     ("names", "mark"),
     [
-        (("lost", "current"), "the last backup of an earlier store"),
+        (("lost", "current"), "the last backup of an earlier store, or of another server"),
         (("late", "early"), "possibly the last backup of its store"),
         (("early", "late"), None),
     ],
