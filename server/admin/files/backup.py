@@ -77,7 +77,7 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
         str | None,
         typer.Option(
             metavar="local://[PID]",
-            help="Back up this running server, and ask the leader through its socket instead of --monitor."
+            help="Back up this running server, and ask the leader through its socket unless --monitor is given."
             " Without --dir, it defaults to STAN_SERVER.",
         ),
     ] = None,

@@ -101,9 +101,8 @@ class Examination:
             error = NO_SOCKET
         if error:
             doubts[Doubt.NO_LEADER] = (
-                f"no leader has confirmed that this node has all acknowledged messages ({error}): pass the monitoring"
-                " URLs of all nodes of its cluster to --monitor, or back up another node. To accept what this node has,"
-                " pass --no-leader"
+                f"no leader has confirmed that this node has all acknowledged messages ({error}):"
+                f" {self._monitor_advice()}, or back up another node. To accept what this node has, pass --no-leader"
             )
         return doubts
 
@@ -120,10 +119,18 @@ class Examination:
 
         if streams.unchecked:
             return (
-                f"the backup omits any streams and consumers of the embedded JetStream, and {streams.unchecked}: pass"
-                f" --dir, and the monitoring URLs of all nodes to --monitor. Otherwise, back up JetStream {remedy}"
+                f"the backup omits any streams and consumers of the embedded JetStream, and {streams.unchecked}:"
+                f" {self._monitor_advice()}. Otherwise, back up JetStream {remedy}"
             )
         return ""
+
+    def _monitor_advice(self) -> str:
+        if not self.source.urls:
+            return "pass the monitoring URLs of all nodes of the cluster to --monitor"
+        return (
+            "check that --monitor names all nodes of the cluster, and that their monitoring ports (`http` in their"
+            " configuration) listen on an address that this machine can reach"
+        )
 
     def _unrefillable(self, streams: EmbeddedStreams) -> list[str]:
         if self.is_survivor or not streams.streams:  # a survivor's store may be readable only after its repair

@@ -14,7 +14,7 @@ from rich.text import Text
 from raft.errors import RaftError
 from server.admin.terminal.output import clean, fail, show
 from server.errors import ServerError
-from store.errors import StoreError
+from store.errors import EncryptionKeyError, StoreError
 
 SIGTERM_STATUS: Final = 128 + signal.SIGTERM
 
@@ -25,12 +25,21 @@ def exit_on_error() -> Iterator[None]:
     previous_handler = signal.signal(signal.SIGTERM, lambda *_: sys.exit(SIGTERM_STATUS))
     try:
         yield
+    except EncryptionKeyError as error:
+        fail(_with_key_advice(str(error)))
     except (ServerError, StoreError, RaftError) as error:
         fail(str(error))
     except OSError as error:
         fail(f'"{error.filename}": {(error.strerror or str(error)).lower()}' if error.filename else str(error))
     finally:
         signal.signal(signal.SIGTERM, previous_handler)
+
+
+def _with_key_advice(message: str) -> str:
+    from server.config.encryption import KEY_VARIABLE  # noqa: PLC0415  seldom needed
+    from store.encryption.keyring import KEY_REQUIRED_TEXT  # noqa: PLC0415  as above
+
+    return f"{message}: set {KEY_VARIABLE}" if message == KEY_REQUIRED_TEXT else message
 
 
 def show_summary(value: object, *, as_json: bool) -> None:

@@ -191,6 +191,9 @@ def test_backup_of_a_cluster_node_fails_unless_its_own_leader_confirms_it(tmp_pa
         for node in (follower, leader):
             assert doubt(node, monitors(*cluster.running)) is None
 
+        # A job that names the server can follow the advice to add --monitor.
+        assert backup(f"--server local://{follower.pid} {file} --yes {monitors(*cluster.running)}").status == 0
+
         with monkeypatch.context() as patch:  # as in another container
             patch.setattr(local, "_listening", lambda _: [])
             assert "local socket is not reachable" in doubt(follower)
@@ -206,3 +209,4 @@ def test_backup_of_a_cluster_node_fails_unless_its_own_leader_confirms_it(tmp_pa
         other_follower.kill()
         monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.5)
         assert "pass --no-leader" in doubt(follower)
+        assert "an address that this machine can reach" in doubt(follower, monitors(leader, other_follower))

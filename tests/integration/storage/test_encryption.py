@@ -119,8 +119,8 @@ async def test_backup_is_encrypted_and_needs_the_key_only_for_verify_and_restore
     backup = tmp_path / "backups" / "one"
     await admin("backup", "--dir", server.directory, backup)
     assert files_with(tmp_path) == []
-    assert "store is encrypted, key required" in await admin("verify", backup, status=1)
-    assert "store is encrypted, key required" in await admin("restore", backup, "--dir", tmp_path / "new", status=1)
+    for command in (("verify", backup), ("restore", backup, "--dir", tmp_path / "new")):
+        assert "store is encrypted, key required: set NATS_STREAMING_ENCRYPTION_KEY" in await admin(*command, status=1)
     assert "does not match" in await admin("restore", backup, "--dir", tmp_path / "new", status=1, key="wrong")
     await admin("verify", backup, key="right")
     await admin("restore", backup, "--dir", tmp_path / "new", "--encryption_key", "right")
