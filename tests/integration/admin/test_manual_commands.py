@@ -29,6 +29,7 @@ from tests.support.stores.databases import created, shared_server
 
 pytestmark = pytest.mark.timeout(400)
 
+UPLOAD_BLOCKS = ("pipefail", "gunzip")
 BORG_BLOCKS = ("borg init", "borg create", "borg extract")
 READY = "… Streaming Server is ready"
 IMPORTED = "cluster test-cluster: 1 channel…, 3 messages, 0 clients"
@@ -198,13 +199,11 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     terminal.start("nats-streaming-server -c stan.conf", READY)
     terminal.run("stan-pub orders tea")
     terminal.run(*page.take("stan-admin backup"))
-    terminal.run('ssh() { shift; sh -c "$*"; }')
-    terminal.run(*page.take("pipefail"))
-    terminal.run("set +o pipefail; test -d downloaded/store && test ! -e data/backup-attempt.json")
 
     terminal.run("stan-admin channels purge orders --keep 0 --server local:// --yes")
-    terminal.run(*page.take("--dir rescue"), READY)
-    terminal.run(alone(*page.take("messages publish")))
+    (rescue,), (copy,) = page.take("--dir rescue"), page.take("messages publish")
+    terminal.run(rescue.replace("CLUSTER_ID", "test-cluster"), READY)
+    terminal.run(alone(copy.replace("CLUSTER_ID", "test-cluster")))
     terminal.start("stan-sub -all orders", '[#1] Received: sequence:2 subject:"orders" data:"tea" …')
     terminal.run("kill $!; wait $!")
     terminal.stop()
@@ -219,9 +218,26 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     start_three_nodes(terminal)
     joined = [f'… node "node-{n}" has caught up and becomes a member' for n in (2, 3)]
     terminal.start("tail -qF -n +1 tutorial/node-{1,2,3}.txt", READY, "… Recovered 1 channel(s)", *joined)
-    for part in ("--into /var/backups", *BORG_BLOCKS):  # the next tests run them
+    for part in ("--into /var/backups", *UPLOAD_BLOCKS, *BORG_BLOCKS):  # the next tests run them
         page.take(part)
     assert page.blocks == []
+
+
+@pytest.mark.full
+def test_upload_outlives_a_loss(terminal: Terminal, tmp_path: Path) -> None:
+    (upload,), (download,) = map(Page("docs/reference/backups.md").take, UPLOAD_BLOCKS)
+    terminal.run('ssh() { shift; sh -c "$*"; }')
+    terminal.start("nats-streaming-server -st FILE -dir data", READY)
+    terminal.run("stan-pub orders tea")
+    terminal.run(f"({upload}) && test -f data/last-backup.json")
+    (good,) = tmp_path.glob("*.gz")
+    terminal.stop()
+
+    terminal.run(f"rm -r data; ({upload}) || echo status $?", "status 1")
+    terminal.start("nats-streaming-server -st FILE -dir data", READY)
+    terminal.run(f"({upload})")
+    assert len(list(tmp_path.glob("*.gz"))) == 2
+    terminal.run(download.replace("orders-STORE.backup.gz", good.name), "messages 1")
 
 
 @pytest.mark.full
