@@ -169,7 +169,7 @@ def _build_options(
         *encryption.warnings(),
         *secret_warnings,
     )
-    return Evaluation(options, warnings, files.empty_file)
+    return Evaluation(options, warnings, files.empty_file, tuple(files.streaming.unknown_limits))
 
 
 def _flag_values(given: Mapping[str, FlagValue]) -> dict[str, FlagValue]:

@@ -34,6 +34,7 @@ from .nats_urls import ANY_HOST, DEFAULT_PORT, QueueGroupMode, complete
 from .option_table import check_ranges, default
 from .sql import SqlOptions
 from .units import is_utf8, quote
+from .unknown_keys import UnknownLimit
 
 StoreType = Literal["FILE", "MEMORY", "SQL"]
 
@@ -306,3 +307,5 @@ class Evaluation:
 
     A reload refuses an empty file, because an editor may be about to write it.
     """
+    unknown_limits: tuple[UnknownLimit, ...] = ()
+    """The unknown keys that may be meant as limits. Each also has an entry in `warnings`."""

@@ -66,6 +66,7 @@ class Settings:
     warnings: list[str] = field(default_factory=list)
     ineffective: list[str] = field(default_factory=list)
     """The keys in the file that have no effect, spelled as in the file."""
+    unknown_limits: list[unknown_keys.UnknownLimit] = field(default_factory=list)
     is_flat: bool = False
     """Whether the file has no `streaming` section, so that streaming keys are read from the top level."""
 
@@ -266,6 +267,7 @@ def _unknown(block: ConfigBlock, name: str, where: str, place: unknown_keys.Plac
     if node.is_referenced:
         return
     hint = unknown_keys.suggestion(name, place, is_flat=settings.is_flat)
+    is_near_miss = unknown_keys.resembles_limit(name, place)
     if (
         place == unknown_keys.place_of(LIMITS)
         and isinstance(node.value, ConfigBlock)
@@ -273,7 +275,13 @@ def _unknown(block: ConfigBlock, name: str, where: str, place: unknown_keys.Plac
     ):
         channels = unknown_keys.describe_place(unknown_keys.CHANNELS, is_flat=settings.is_flat)
         hint = f": limits of a channel belong {channels}"
-    settings.warnings.append(f"{block.key_positions[name]}: unknown key {quote(name)} in {where} is ignored{hint}")
+        is_near_miss = True
+    warning = f"{block.key_positions[name]}: unknown key {quote(name)} in {where} is ignored{hint}"
+    settings.warnings.append(warning)
+
+    if is_near_miss or place in (unknown_keys.place_of(LIMITS), unknown_keys.CHANNEL):
+        channel = where if place == unknown_keys.CHANNEL else ""
+        settings.unknown_limits.append(unknown_keys.UnknownLimit(name, channel, place, is_near_miss, warning))
 
 
 def _wrong_type(name: str, expected: str, node: ConfigValue, hint: str = "") -> OptionError:

@@ -1,5 +1,6 @@
 """Suggests a correction for an unknown configuration key: a similar name, or the block it belongs in (O681). Pure."""
 
+from dataclasses import dataclass, field
 from typing import Final
 
 from .file_keys import (
@@ -29,6 +30,34 @@ _ELSEWHERE_MIN: Final = 0.85
 
 It is high because the user would have had to get both the spelling and the block wrong.
 """
+
+
+@dataclass(frozen=True, slots=True)
+class UnknownLimit:
+    """An unknown key that may be meant as a limit. Ignoring it could let a lower limit remove messages.
+
+    Two are equal if they have the same name in the same block, on whichever line.
+    """
+
+    name: str
+    channel: str
+    """The entry of `channels` that has the key, or an empty string."""
+    place: Place
+    is_near_miss: bool = field(compare=False)
+    """Whether the key resembles a limit or a block of limits."""
+    warning: str = field(compare=False)
+
+
+def resembles_limit(name: str, place: Place) -> bool:
+    """Return whether the unknown key `name` in `place` looks like a misspelled or misplaced part of `store_limits`."""
+    if place == STREAMING:
+        # Most keys of this block are not limits, so a weak similarity means nothing here.
+        similarity, _ = nearest(name, (*LIMITS.names, *_NAMES[place_of(LIMITS)]))
+        return similarity >= _ELSEWHERE_MIN
+    if place in (place_of(LIMITS), CHANNEL):
+        similarity, _ = nearest(name, _NAMES[place])
+        return similarity > 0
+    return False
 
 
 def place_of(section: Section) -> Place:

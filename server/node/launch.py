@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from server.config.model import Options
+from server.config.unknown_keys import UnknownLimit
 from server.errors import NatsUnavailableError
 from server.node.component_options import opens_early
 from server.node.early_start import EarlyStart
@@ -25,6 +26,8 @@ async def run(
     selector: TimedSelector,
     on_ready: Callable[[], None],
     head_start: Listeners | None = None,
+    *,
+    unknown_limits: tuple[UnknownLimit, ...] = (),
 ) -> int:
     """Run the server until a signal or a fatal error, and return the exit status. Call `on_ready` after startup."""
     if not (options.nats_urls or opens_early(options)):
@@ -32,6 +35,7 @@ async def run(
 
     loop = asyncio.get_running_loop()
     early = EarlyStart(options, read_config, loop)
+    early.reloader.unknown_limits = unknown_limits
     shutdown = early.shutdown
     server = None
 

@@ -160,9 +160,12 @@ started with still take precedence. The log reports the result:
 - `Reload: …` at level `[ERR]` means that a file is invalid and that no setting has changed.
 
 `-sl reload` waits up to 60 seconds for the result, and prints its errors and warnings. It exits with 1 if a file or a
-certificate is rejected, a certificate is outside its validity, or no result arrives. Changes that need a restart are
-only a warning. It needs the server's local socket, so run it on Linux, in the server's container, as the server's user
+certificate is rejected, a certificate is outside its validity, or no result arrives. It also exits with 1 if a change
+needs a restart, although the other changes are applied. `systemctl reload` then fails, and the server keeps running.
+The command needs the server's local socket, so run it on Linux, in the server's container, as the server's user
 or as root. Without that socket, it only sends SIGHUP, says so, and exits with 0.
+
+A reload is rejected if it adds an unknown key to `store_limits`, because a mistyped limit can remove messages.
 
 With an external NATS server, log levels and limits are reloaded, but credentials are not.
 """

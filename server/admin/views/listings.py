@@ -19,7 +19,7 @@ from server.admin.access.monitoring_client import SERVER_PATH, Entry, Monitor, M
 from server.admin.access.monitors import open_monitors
 from server.admin.terminal.columns import ALARMING, Column, Columns, rate, short
 from server.admin.terminal.output import fail, warn
-from server.admin.views.status import role_name
+from server.admin.views.status import note_coverage, role_name
 from server.config.units import SECOND_NS, format_duration
 from server.runtime.background import start_in_thread
 
@@ -79,8 +79,10 @@ def listing(urls: list[str] | None, server: str | None, read: Callable[[Monitor]
     def check_and_read(monitor: Monitor) -> tuple[str, Result]:
         # The check comes first, because the node may become ready just after it has answered. The reason is printed
         # at once, because it may also explain why `read` finds no such channel.
-        if doubt := doubt_about(monitor, listable_server(monitor)):
+        serverz = listable_server(monitor)
+        if doubt := doubt_about(monitor, serverz):
             warn(doubt)
+        note_coverage([serverz.get("cluster_group")])
         return doubt, read(monitor)
 
     with open_monitors(urls, server) as monitors:

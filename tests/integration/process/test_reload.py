@@ -426,7 +426,6 @@ def test_work_queue_settings_are_reloaded_unless_contradictory(configured: Confi
 
 @pytest.mark.spec("O227")
 def test_reload_is_refused_if_a_misspelled_key_would_unprotect_a_work_queue(tmp_path: Path) -> None:
-    """The same key does no harm on a channel that never had the setting."""
     made = Configured(tmp_path / "stan.conf")
     text = "streaming { limits { channels { jobs { %s: true }, other { %s: true } } } }"
     made.write(text % ("refuse_when_full", "remove_acked"))
@@ -434,7 +433,6 @@ def test_reload_is_refused_if_a_misspelled_key_would_unprotect_a_work_queue(tmp_
         line = made.reload(text % ("refuse_wen_full", "remove_acked"), "[ERR] STREAM: Reload: ")
         assert 'keeping the current settings, because refuse_when_full would be turned off for "jobs"' in line
         assert 'unknown key "refuse_wen_full"' in line
-        assert made.reload(text % ("refuse_when_full", "refuse_wen_full")).endswith("Reloaded: limits")
         assert made.reload(text % ("remove_acked", "remove_acked")).endswith("Reloaded: limits")
 
 

@@ -52,7 +52,29 @@ def test_rejected_file_fails_with_its_reason_and_without_its_secrets(tmp_path: P
         server.wait_for_log("Reloaded: NATS server")
 
         config.write_text(login + 'streaming { hb_interval: "7s" }')
-        assert reload(server, capfd) == (0, "warning: Reload: changes that need a restart are ignored: hb_interval\n")
+        assert reload(server, capfd) == (
+            1,
+            "reload failed: not applied: hb_interval. Applied: NATS server. Restart the server to apply the rest\n",
+        )
+
+
+@pytest.mark.spec("O227")
+def test_new_unknown_key_among_the_limits_is_rejected(tmp_path: Path, capfd: Capture) -> None:
+    config = tmp_path / "stan.conf"
+    text = 'streaming { store_limits { max_msgs: 2000, %s\n channels { "audit.>": { %s } } } }'
+    config.write_text(text % ("junk: 1", "max_msgs: 5000"))
+    with ServerProcess(store="MEMORY", options=("-c", str(config))) as server:
+        for override in ("max_mgs: 5000", "junk: 1"):
+            config.write_text(text % ("junk: 1", override))
+            status, output = reload(server, capfd)
+            assert status == 1
+            assert output.startswith("reload failed: no setting has changed: ")
+            assert f'unknown key "{override.partition(":")[0]}" in audit.>' in output
+
+        # A key that the server started with is tolerated, even on another line, until a reload has removed it.
+        for junk, expected in (("\njunk: 2", 0), ("", 0), ("junk: 1", 1)):
+            config.write_text(text % (junk, "max_msgs: 6000"))
+            assert reload(server, capfd)[0] == expected
 
 
 @pytest.mark.spec("O1235")

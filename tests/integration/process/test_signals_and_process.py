@@ -309,7 +309,8 @@ def test_signal_option_without_a_pid_needs_exactly_one_running_server(tmp_path: 
     report = json.loads(done.stdout)
     first, second = sorted(report["pids"])
     none = [1, "", "no nats-streaming-server processes running\n"]
-    several = [1, "", f"multiple nats-streaming-server processes running:\n{first}\n{second}\n"]
+    listed = f"multiple nats-streaming-server processes running:\n{first}\n{second}\n"
+    several = [1, "", listed + "choose one with -sl stop=PID\n"]
     assert report["results"] == [none, [0, "", ""], several, [0, "", ""], none]
     assert report["running"] == [True, True]
 

@@ -119,3 +119,27 @@ def test_compression_without_zstd_causes_a_warning(
     text = f'streaming {{ store: {store}, dir: "{tmp_path / directory}", file {{ compress: {compress} }} }}'
     assert check(text, tmp_path) == 0
     assert capfd.readouterr().err.count("would not start on this machine: compressed messages need") == warnings
+
+
+@pytest.mark.spec("O681")
+@pytest.mark.parametrize(
+    ("text", "status"),
+    [
+        ('store_limits { channels { "audit.>": { max_mgs: 5000 } } }', 1),
+        ("store_limits { max_byts: 5000 }", 1),
+        ("store_limits { chanels { audit { max_msgs: 5000 } } }", 1),
+        ("store_limits { audit { max_msgs: 5000 } }", 1),
+        ("store_limit { max_msgs: 5000 }", 1),
+        ("max_msgs: 5000", 1),
+        ("store_limits { junk: 1 }", 0),
+        ("store_limits { max_mgs: 5000, max_msgs: $max_mgs }", 0),
+        ("hb_intervl: 1", 0),
+    ],
+)
+def test_mistyped_limit_fails_but_other_unknown_keys_do_not(
+    text: str, status: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    config = tmp_path / "stan.conf"
+    config.write_text(f'streaming {{ nats_server_url: "nats://127.0.0.1:1", {text} }}')
+    assert run(evaluate({"c": str(config)}, {}), as_json=False) == status
+    assert ("correct or remove the key" in capfd.readouterr().err) == bool(status)

@@ -52,7 +52,7 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> Callable[[Run], None]:
     """Put a coroutine function in the place of the server."""
 
     def replace(run: Run) -> None:
-        monkeypatch.setattr("server.node.launch.run", lambda *arguments: run(*arguments[:-1]))
+        monkeypatch.setattr("server.node.launch.run", lambda *arguments, **_: run(*arguments[:-1]))
 
     return replace
 
@@ -229,7 +229,7 @@ import os, signal, sys, types
 import server.cli.head_start
 from server.cli.main import main
 
-def run(*_):
+def run(*_, **keywords):
     os.kill(os.getpid(), int(sys.argv[1]))
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(3)]
     os._exit(99 if min(files) > 2 else 1)

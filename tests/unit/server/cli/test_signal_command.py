@@ -416,6 +416,7 @@ def test_without_a_pid_several_servers_are_listed_and_none_is_signalled(
         process.communicate("\n", ENDED_IN_TIME_S)
         assert process.returncode == 0
     text = f"multiple nats-streaming-server processes running:\n{process.pid}\n{PID_MAX - 1}\n{PID_MAX}\n"
+    text += "choose one with -sl stop=PID\n"
     assert capfd.readouterr() == ("", text)
 
 
