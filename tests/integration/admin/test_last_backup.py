@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from server.storage.directory.last_backup import LAST_BACKUP_FILE
-from tests.support.commands.admin_process import in_process
+from tests.support.commands.admin_process import in_process, stan_admin
 from tests.support.monitoring import browser
 from tests.support.monitoring.console_page import OVERFLOWING, PATH
 from tests.support.monitoring.pages import fetch
@@ -32,7 +32,9 @@ def admin(*words):
 
 def back_up(server, file):
     """Back up `server`, wait until it knows, and return the backup's time."""
-    created = admin("backup", "--dir", server.directory, file, "--json").document["created"]
+    done = stan_admin("backup", "--dir", str(server.directory), str(file), "--json")  # it runs an event loop
+    assert done.status == 0, done
+    created = done.document["created"]
     time_s = int(datetime.fromisoformat(created).timestamp())
     wait_until(lambda: server.metric(METRIC) == time_s, "the metric", server)
     return time_s

@@ -14,7 +14,7 @@ import pytest
 from server.monitoring.metrics.prometheus import METRICS
 from server.protocol import stan_pb2 as pb
 from tests.support.clients.raw_client import RawClient
-from tests.support.commands.admin_process import in_process
+from tests.support.commands.admin_process import stan_admin
 from tests.support.disks.volumes import volume
 from tests.support.monitoring.dashboard import DASHBOARD, bound, panel_named, query_of, wait_shown
 from tests.support.monitoring.pages import fetch
@@ -289,7 +289,7 @@ async def test_queries_and_alerts_work_in_a_real_prometheus(nodes: ThreeNodes, t
         for _ in range(9):
             assert (await client.publish("foo", b"12345678")).error == ""
         # The dashboard shows no age until there is a backup.
-        assert in_process("backup", "--dir", str(leader.directory), str(tmp_path / "backup")).status == 0
+        assert stan_admin("backup", "--dir", str(leader.directory), str(tmp_path / "backup")).status == 0
         targets = {node.node_id: target(node) for node in nodes.running}
         text = fetch(f"http://{targets[leader.node_id]}/metrics").text
         ours = "".join(
