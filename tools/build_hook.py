@@ -47,7 +47,7 @@ class BuildHook(BuildHookInterface):
             build_data["force_include"][self._write_spare_licence(scratch)] = f"{SPARE_PACKAGE}/LICENSE"
         if self.target_name == "wheel" and not is_editable:  # for `stan-admin manual`
             root = Path(self.root)
-            for page in (*root.glob("CHANGELOG.md"), root / "docs" / "moved.toml", *root.glob("docs/**/*.md")):
+            for page in (*root.glob("CHANGELOG.md"), *root.glob("docs/**/*.md")):
                 build_data["force_include"][str(page)] = f"server/admin/pages/{page.relative_to(root).as_posix()}"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:  # noqa: ARG002

@@ -1,7 +1,6 @@
 """`stan-admin manual`: prints the manual, which error messages and advice refer to (O874)."""
 
 import re
-import tomllib
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -26,7 +25,8 @@ def manual(
             print(f"{name:<{max(map(len, texts))}}  {title}")
         return
     link, _, anchor = page.partition("#")
-    name, section = _current_place(_page_name(link), section or anchor)
+    name = _page_name(link)
+    section = section or anchor
     if name not in texts:
         fail(f"PAGE cannot be {name!r}, allowed: {', '.join(texts)}")
     by_anchor = sections(texts[name])
@@ -45,23 +45,6 @@ def _page_name(link: str) -> str:
     """Return the name for a page's path, or for a link to it as the pages print it."""
     name = re.sub(r"^(\.\./)*(docs/)?(operate/)?", "", link).removesuffix(".md")
     return "changelog" if name == "CHANGELOG" else name
-
-
-def moved_names() -> dict[str, str]:
-    """Return the current name of each page or section that has moved. A name is `PAGE` or `PAGE SECTION`."""
-    return tomllib.loads((_ROOT / "docs" / "moved.toml").read_text(encoding="utf-8"))
-
-
-def _current_place(page: str, section: str) -> tuple[str, str]:
-    """Follow a page or section through its moves."""
-    moved = moved_names()
-    if target := moved.get(f"{page} {section}"):
-        new_page, _, new_section = target.partition(" ")
-        return _current_place(new_page, new_section)
-    if target := moved.get(page):
-        new_page, _, whole = target.partition(" ")
-        return _current_place(new_page, section or whole)
-    return page, section
 
 
 def sections(text: str) -> dict[str, str]:

@@ -142,7 +142,7 @@ def test_wheel_contains_exactly_the_expected_files(wheel: Path) -> None:
     expected = {relative(path) for path in files(*PACKAGES, suffix="") if path.is_file()}
     if not wheel.name.endswith("-py3-none-any.whl"):
         expected |= {RECORD, *(name.removesuffix(".c") + SUFFIX for name in expected if name.endswith(".c"))}
-    expected |= {f"server/admin/pages/{relative(path)}" for path in (*page_files().values(), ROOT / "docs/moved.toml")}
+    expected |= {f"server/admin/pages/{relative(path)}" for path in page_files().values()}
     if checked_out(ROOT):
         expected.add(f"server/{COMMIT_FILE}")
     spare = {name for name in names if name.startswith(f"{SPARE_PACKAGE}/")}

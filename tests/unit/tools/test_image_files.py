@@ -55,7 +55,6 @@ def test_every_user_can_read_what_the_image_installs_from_a_private_checkout(tmp
     assert [path for path in installed if path.is_dir() and not path.stat().st_mode & stat.S_IXOTH] == []
     (pages,) = image.glob("lib/*/site-packages/server/admin/pages")
     assert set(pages.rglob("*.md")) == {pages / path.relative_to(ROOT) for path in page_files().values()}
-    assert (pages / "docs/moved.toml").exists()
 
 
 def test_build_context_has_every_page_of_the_manual() -> None:

@@ -4,12 +4,42 @@ import re
 
 import pytest
 
-from server.admin.manual import moved_names, page_files, sections
-from tests.architecture.checkout import PACKAGES, ROOT, files
+from server.admin.manual import page_files, sections
+from tests.architecture.checkout import PACKAGES, files
 from tests.support.commands.admin_process import in_process
 
-NAMES_OF_0_13_0 = (ROOT / "tests/releases/be0a78b/manual.txt").read_text().splitlines()
-"""Each line has a page that the release printed, followed by its sections."""
+CITED_BY_PREVIOUS_RELEASE = (
+    "dead-letters",
+    "groups/README",
+    "groups/README recover-a-stale-copy",
+    "jetstream/storage after-a-full-disk",
+    "jetstream/storage after-a-power-failure",
+    "jetstream/storage move-streams-to-another-server-or-cluster",
+    "jetstream/storage streams-fill-the-disk",
+    "kubernetes operate",
+    "migrate",
+    "monitor backups",
+    "partitioning",
+    "reference/cluster catching-up",
+    "reference/cluster timeouts",
+    "reference/security leaf-nodes",
+    "repair a-diverged-node",
+    "repair a-full-disk",
+    "repair damaged-data",
+    "repair deleted-files",
+    "repair if-it-does-not-heal",
+    "repair pods-without-persistent-volumes",
+    "secure renew-certificates",
+    "slow-consumers",
+    "slow-consumers late-acks",
+    "troubleshoot a-slow-disk",
+    "troubleshoot lock-outs",
+    "troubleshoot lost-messages",
+    "troubleshoot timestamps-in-the-future",
+    "upgrade",
+    "work-queues change-settings",
+)
+"""The pages and sections to which the errors and alerts of 0.15.0 refer."""
 
 
 def current_names() -> set[str]:
@@ -28,8 +58,7 @@ def test_messages_refer_only_to_installed_manual_pages():
 
 
 @pytest.mark.spec("O874")
-def test_texts_cite_pages_and_sections_by_their_current_names():
-    """The command also accepts former names, but does not list them."""
+def test_texts_cite_only_pages_and_sections_that_exist():
     paths = [
         path for suffix in (".py", ".yml", ".json", ".md") for path in files(*PACKAGES, "deploy", "docs", suffix=suffix)
     ]
@@ -40,18 +69,9 @@ def test_texts_cite_pages_and_sections_by_their_current_names():
 
 
 @pytest.mark.spec("O874")
-@pytest.mark.parametrize(
-    ("page", "anchors"), [line.split(" ", 1) for line in NAMES_OF_0_13_0], ids=lambda text: text[:20]
-)
-def test_every_name_that_0_13_0_accepts_leads_to_a_text(page: str, anchors: str):
-    for anchor in ("", *anchors.split()):
-        result = in_process("manual", page, anchor)
-        assert result.status == 0, f"{page} {anchor}: {result.err}"
-        assert result.out.count("\n") > 2, f"{page} {anchor} leads to a heading without a text"
-
-
-def test_no_moved_name_hides_a_current_one():
-    assert set(moved_names()) & current_names() == set()
+def test_pages_and_sections_that_the_previous_release_cites_still_exist():
+    """During an upgrade, an operator follows the advice of an old server with the new `stan-admin`."""
+    assert set(CITED_BY_PREVIOUS_RELEASE) - current_names() == set()
 
 
 @pytest.mark.parametrize(
@@ -61,49 +81,15 @@ def test_no_moved_name_hides_a_current_one():
         ("../operate/repair.md#a-full-disk", "## A full disk"),
         ("docs/tutorial.md", "# Tutorial"),
         ("../../CHANGELOG.md", "# Changelog"),
-        ("../reference/earlier-releases.md#feature-levels", "## Feature levels"),
+        ("../reference/upgrades.md#feature-levels", "## Feature levels"),
     ],
 )
 def test_links_between_pages_are_accepted(link: str, heading: str):
     assert in_process("manual", link).out.startswith(heading)
 
 
-@pytest.mark.spec("O874")
-@pytest.mark.parametrize(
-    ("words", "heading"),
-    [
-        ("cluster catching-up", "Catching up"),
-        ("cluster timeouts", "Timeouts"),
-        ("damage", "Damaged data"),
-        ("damage deleted-files", "Deleted files"),
-        ("damage if-it-does-not-heal", "If it does not heal"),
-        ("damage.md#check-now", "Scrubbing"),
-        ("dead-letters", ""),
-        ("groups/README", ""),
-        ("groups/restore", ""),
-        ("jetstream/storage move-streams-to-another-server-or-cluster", "Move streams"),
-        ("jetstream/storage streams-fill-the-disk", "Streams fill the disk"),
-        ("migrate", ""),
-        ("monitor lost-messages", "Lost messages"),
-        ("monitor stuck-consumers", "Stuck consumers"),
-        ("monitor unresponsive-consumers", "Unresponsive consumers"),
-        ("partitioning", ""),
-        ("repair a-diverged-node", "A diverged node"),
-        ("repair a-full-disk", "A full disk"),
-        ("repair damaged-data", "Damaged data"),
-        ("repair pods-without-persistent-volumes", "Pods without persistent volumes"),
-        ("secure leaf-nodes", "Leaf nodes"),
-        ("slow-consumers late-acks", "Late acks"),
-        ("troubleshoot a-slow-disk", "A slow disk"),
-        ("troubleshoot timestamps-in-the-future", "Timestamps in the future"),
-        ("upgrade", ""),
-        ("work-queues change-settings", "Change settings"),
-    ],
-)
-def test_names_that_earlier_releases_cite_keep_working(words: str, heading: str):
-    result = in_process("manual", *words.split())
-    assert result.status == 0, result.err
-    assert result.out.lstrip("# ").startswith(heading)
+def test_a_section_is_named_by_the_second_argument():
+    assert in_process("manual", "repair", "a-full-disk").out.startswith("## A full disk")
 
 
 def test_a_section_has_its_subsections_and_code():
