@@ -117,7 +117,7 @@ async def test_data_directory_of_a_single_node_opens(
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-@pytest.mark.parametrize("release", ["37aae69", "3ce1770", "be0a78b", "0f7c708"])
+@pytest.mark.parametrize("release", ["37aae69", "3ce1770", "be0a78b", "0f7c708", "6463e47"])
 async def test_compressed_and_encrypted_store_opens(release: str, options: Sequence[str], tmp_path: Path) -> None:
     place = extracted(release, "compressed", tmp_path) / "store"
     key = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": "released-key"}

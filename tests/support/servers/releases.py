@@ -28,8 +28,9 @@ OLDER = (
     "37aae69",
     "3ce1770",
     "be0a78b",
+    "0f7c708",
 )
-NEWEST = "0f7c708"
+NEWEST = "6463e47"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
 RUN_IN_CI = ("1a748bf", "92c9f53", NEWEST)
