@@ -9,8 +9,7 @@
 #     --yes          Do not ask. This is required without a terminal.
 #     --allow-empty  Accept a backup without messages.
 #     --claim=NAME   The claim with the backups. The default is the CronJob's, or else stan-backups.
-#     --image=IMAGE  The image with stan-admin, of release 0.14.0 or later. The default is the CronJob's, or else the
-#                    servers'.
+#     --image=IMAGE  The image with stan-admin. The default is the CronJob's, or else the servers'.
 #     --cancel       Put back the replicas and the CronJob's state after an interrupted restore. This deletes no data,
 #                    and is refused if the restore has deleted any.
 #
@@ -286,14 +285,7 @@ run_job() {
 require_job() {
     run_job "$1"
     [ -z "$log" ] || printf '%s\n' "$log"
-    [ "$outcome" != Complete ] || return 0
-    case "$log" in
-    *"No such option"* | *"No such command"*)
-        fail "The stan-admin in $(job_field "{$pod_spec.containers[?(@.name==\"stan-admin\")].image}") is too old" \
-            "for this script: pass --image=IMAGE with release 0.14.0 or later. The servers keep their image."
-        ;;
-    esac
-    fail "$2"
+    [ "$outcome" = Complete ] || fail "$2"
 }
 
 verify() {

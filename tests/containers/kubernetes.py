@@ -161,6 +161,8 @@ class Kubernetes:
         """Build the minimal image of an earlier release from the Git history, and give it to every machine."""
         image = f"{SERVER_IMAGE.rpartition(':')[0]}:{tag}"
         source, archive = self._folder / commit, str(self._folder / f"{commit}.tar")
+        if source.exists():  # an earlier test has added it
+            return
         source.mkdir()
         run("git", "archive", f"--output={archive}", commit)
         run("tar", "-xf", archive, "-C", str(source))

@@ -37,6 +37,7 @@ NAMESPACE: Final = "nats-streaming"
 CLUSTER_ID: Final = "stan"
 MANUAL: Final = "docs/operate/kubernetes.md"
 DETAILS: Final = "docs/reference/kubernetes.md"
+PREVIOUS_RELEASE = "6463e47d"
 NODES: Final = ("stan-0", "stan-1", "stan-2")
 GROUPS: Final = ("eu", "us", "asia")
 SERVED: Final = 100
@@ -411,16 +412,16 @@ def test_standalone_server_that_has_lost_its_volume_is_restored_from_the_manual(
 
 
 @pytest.mark.timeout(900)
-def test_obstacles_to_the_jobs_of_a_0_13_0_server_are_overcome(installation: Installation) -> None:
+def test_obstacles_to_the_jobs_of_a_server_of_the_previous_release_are_overcome(installation: Installation) -> None:
     cluster, kubectl = installation.cluster, installation.kubectl
-    cluster.add_release("be0a78b", "0.13.0")
+    cluster.add_release(PREVIOUS_RELEASE, "previous")
     backups = cluster.create_shared_claim(NAMESPACE, "copies")
     kubectl("delete", "pvc", "stan-backups")
 
     def apply(schedule: str, **job: object) -> None:
         merge = {"spec": {"jobTemplate": {"spec": job}}} if job else {}
         backup = {"claimName": "copies", "schedule": schedule, "cronJob": {"merge": merge}}
-        values = ("--set=image.tag=0.13.0", f"--set-json=backup={json.dumps(backup)}")
+        values = ("--set=image.tag=previous", f"--set-json=backup={json.dumps(backup)}")
         cluster.helm("upgrade", "--install", "stan", "deploy/helm/stan", "--namespace", NAMESPACE, *values)
 
     apply("")
@@ -452,8 +453,6 @@ def test_obstacles_to_the_jobs_of_a_0_13_0_server_are_overcome(installation: Ins
     assert "unschedulable" in installation.interrupt(command, "Warning: FailedScheduling")
     kubectl("uncordon", "--selector=kubernetes.io/hostname")
 
-    with pytest.raises(AssertionError, match=r"0\.13\.0 is too old for this script: pass --image"):
-        cluster.shell(command)
     print(cluster.shell(command.replace("--yes", f"--yes --image=nats-streaming-server:{VERSION}")))
     installation.wait_rollout()
     installation.check_earlier_messages()
@@ -480,9 +479,9 @@ def require_metadata(cluster: Kubernetes) -> None:
 def test_obstacles_to_the_restore_of_a_cluster_are_overcome(
     installation: Installation, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    """A policy requires metadata, a machine is dead, awk is BusyBox's, and the Jobs have the image of 0.14.0."""
+    """A policy requires metadata, a machine is dead, awk is BusyBox's, and the Jobs have the previous image."""
     cluster, kubectl = installation.cluster, installation.kubectl
-    cluster.add_release("0f7c7087", "previous")
+    cluster.add_release(PREVIOUS_RELEASE, "previous")
     require_metadata(cluster)
     request.addfinalizer(partial(cluster.kubectl, "delete", "validatingadmissionpolicybinding/team"))
     (tmp_path / "awk").symlink_to(shutil.which("busybox") or pytest.skip("needs busybox: run tools/setup all"))

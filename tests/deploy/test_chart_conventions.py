@@ -116,7 +116,7 @@ def test_notes_list_the_route_settings_that_the_chart_cannot_apply() -> None:
 @pytest.mark.spec("O1118")
 def test_operators_own_variable_is_not_repeated() -> None:
     """Server-side apply rejects two variables with one name."""
-    own = {"name": "STAN_CLUSTER", "value": "mine"}
+    own = {"name": "STAN_SERVER_CONFIG", "value": "mine"}
     variables = pod_spec(render({"env": [own]}))["containers"][0]["env"]
     assert [one for one in variables if one["name"] == own["name"]] == [own]
 

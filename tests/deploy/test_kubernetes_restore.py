@@ -4,8 +4,6 @@ import json
 import re
 import shutil
 import signal
-import subprocess
-import sys
 from secrets import token_hex
 
 import pytest
@@ -515,22 +513,3 @@ def test_restore_cannot_be_cancelled_once_a_job_may_be_emptying_an_existing_clai
     assert "--cancel" not in scene.restore(UNATTENDED, status=1, after_change=lose_reply)
     assert "Cannot cancel" in scene.restore(CANCEL, status=1)
     assert scene.changes() == []
-
-
-@pytest.mark.full
-def test_image_of_0_13_0_is_named_as_the_cause(scene, tmp_path):
-    archive = subprocess.check_output(["git", "archive", "be0a78b", "server", "raft", "st*"], cwd=REPOSITORY)
-    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
-
-    def earlier_admin(*arguments):
-        command = [sys.executable, "-m", "server.admin", *arguments]
-        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-        return done.returncode, done.stdout, done.stderr
-
-    install(scene, "image.tag=0.13.0")
-    scene.admin = earlier_admin
-    for command in (LIST, UNATTENDED):
-        output = scene.restore(command, status=1)
-        assert "nats-streaming-server:0.13.0 is too old for this script: pass --image=IMAGE" in output
-        assert "--allow-empty" not in output
-    assert with_old_data(scene) == {"data-stan-0"}

@@ -11,7 +11,6 @@ streaming {
   {{- end }}
   sd: {{ .Values.stan.logging.debug | default false }}
   sv: {{ .Values.stan.logging.trace | default false }}
-  {{- /* Images up to 0.11.0 ignore this key with a warning. */}}
   {{- if not (hasKey (.Values.stan.config | default dict) "reload_certificates") }}
   reload_certificates: true
   {{- end }}

@@ -74,15 +74,9 @@ securityContext:
 {{- end }}
 {{- end -}}
 
-{{/*
-The variables with which stan-admin finds the pod's server, unless `env` sets them. Images up to 0.11.0 know only STAN_CLUSTER, which is
-left out if stan.config overrides the cluster ID.
-*/}}
+{{/* The variable with which stan-admin finds the pod's server, unless `env` sets it. */}}
 {{- define "stan.adminEnv" -}}
 {{- $variables := dict "STAN_SERVER_CONFIG" "/etc/stan-config/stan.conf" -}}
-{{- if not (pick (.Values.stan.config | default dict) "id" "cid" "cluster_id") -}}
-{{- $_ := set $variables "STAN_CLUSTER" (.Values.stan.clusterID | default (include "stan.name" .)) -}}
-{{- end -}}
 {{- range .Values.env -}}{{- $variables = omit $variables .name -}}{{- end -}}
 {{- range $name, $value := $variables }}
 - name: {{ $name }}
