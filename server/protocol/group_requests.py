@@ -34,7 +34,7 @@ class GroupInfo(Reply):
     stale: list[str]
     """The channels of which this cluster group keeps a stale copy. A long list is truncated."""
     checks_moves: bool = False
-    """Whether the leader supports the requests for a dry run of a channel move. Release 0.4.0 does not."""
+    """Always true. Without it, the `stan-admin` of release 0.15.0 does not check a channel move in a dry run."""
 
 
 class ReadGroup(Request[GroupInfo]):
@@ -85,7 +85,7 @@ class MoveCheck(Reply):
     offer: str = ""
     """The donor's description of the channel, which the caller passes on to the recipient for its part of the check."""
     needed_bytes: int = 0
-    """The disk space that the channel takes in a recipient that accepts it. Releases up to 0.9.0 do not check that."""
+    """The disk space that the channel takes in a recipient that accepts it."""
 
 
 class ReadMoveOffer(Request[MoveCheck]):

@@ -25,7 +25,7 @@ Once a server knows its genesis, it also listens on that name followed by `.<tag
 MONITORING_PREFIX: Final = "stan-monitor."
 """The start of the name of a second socket, which serves the monitoring endpoints over HTTP (O1193).
 
-It opens before the store does, so a standby has it too. Releases up to 0.13.0 have none, and their tools ignore it.
+It opens before the store does, so a standby has it too.
 """
 
 RELOAD_PATH: Final = "/streaming/reload"

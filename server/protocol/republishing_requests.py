@@ -96,7 +96,7 @@ class DeadLetterSettings(Reply):
     max_inactivity_ns: int = 0
     group: str = ""
     has_stream: bool | None = None
-    """Whether the server's configuration gives the channel a mirror or source (O798). Older releases omit it."""
+    """Whether the server's configuration gives the channel a mirror or source (O798)."""
     switches: Annotated[tuple[str, ...], Strict(False)] = ()
     """The names of the work queue settings that are on."""
 

@@ -17,7 +17,7 @@ NO_ACCESS: Final = "permission denied: run this as the server's user or as root,
 
 
 class _Socket(NamedTuple):
-    """A socket's name and its parts. The tags are empty up to release 0.6.0, and until a node has joined a cluster."""
+    """A socket's name and its parts. The tags are empty until a node has joined a cluster."""
 
     name: str
     pid: str

@@ -1,7 +1,6 @@
 """The options --from and --to, which have the same meaning for every command that takes a range of messages (O995).
 
-Each is a sequence or a time, and both ends are inclusive. A time is converted to a sequence with a request that servers
-of all releases know.
+Each is a sequence or a time, and both ends are inclusive. A time is converted to a sequence by the server.
 """
 
 import re

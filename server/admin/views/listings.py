@@ -236,7 +236,7 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
             short(subscription["lag"]),
             short(subscription["lost_count"])
             if "lost_count" in subscription
-            else "-",  # older releases do not report it
+            else "-",  # the original does not report it
             *((rate(subscription.get("acks_per_s")), _drain(subscription)) if has_rates else ()),
             ", ".join(filter(None, (ROLES.get(subscription.get("is_active")), state(subscription)))),
         )

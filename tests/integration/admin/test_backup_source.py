@@ -89,7 +89,7 @@ def test_server_that_cannot_name_its_directory_is_still_backed_up_with_dir(tmp_p
     monkeypatch.setattr(backup_source, "DIRECTORY", "/streaming/console/unknown")
     with ServerProcess() as server:
         line = f"{tmp_path}/orders.backup --server local://{server.pid}"
-        assert "release 0.14.0 or earlier: pass its data directory in --dir" in backup(line).err
+        assert "does not report its directory: pass its data directory in --dir" in backup(line).err
         assert backup(f"{line} --dir {server.directory}").status == 0
 
 

@@ -164,7 +164,7 @@ def test_listings_page_consistently_and_derive_missing_counts(run):
 @pytest.mark.spec("O944")
 def test_clients_cannot_be_sorted_by_rates_that_the_server_does_not_measure(run):
     done = run("clients ls --sort msgs", "alone")
-    assert (done.status, done.out, "its release does not measure them" in done.err) == (1, "", True)
+    assert (done.status, done.out, "it is the original server" in done.err) == (1, "", True)
 
 
 @pytest.mark.spec("O804")
