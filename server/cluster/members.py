@@ -117,7 +117,7 @@ class MemberRequests:
         if self._level.accepts(request.feature_level):
             self._node.admit(member, done)
         else:
-            done(f"the cluster has used feature level {self._level.used}, which this node's release lacks: upgrade it")
+            done(f"the cluster needs feature level {self._level.required}, which this node's release lacks: upgrade it")
 
     def _peers(self, _payload: bytes, reply: bytes) -> None:
         if self._node.is_confirmed:  # otherwise there may be a newer leader

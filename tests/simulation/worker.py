@@ -13,9 +13,6 @@ from .violation import ViolationError
 
 NEVER_NS: Final = 2**62
 
-DELAYS_LEVEL: Final = 6
-"""The feature level with which due times are replicated (B464)."""
-
 
 class Worker(Subscription):
     """A subscriber that answers a share of its deliveries with message requests, some late or for other messages."""
@@ -62,17 +59,10 @@ class Worker(Subscription):
             return
         now_ns, ack_wait_ns = self._time.now_ns, self._recording.ack_wait_ns
         wait_ns = {"in_progress": ack_wait_ns, "nak": round(delay_s * 1e9), "term": NEVER_NS}[action]
-        request = Requested(now_ns, self._inbox, seq, action, now_ns + wait_ns, is_replicated=self._has_level())
+        request = Requested(now_ns, self._inbox, seq, action, now_ns + wait_ns, is_replicated=True)
         self._recording.add(request)
         request.outcome = await self._ask(action=action, sequence=seq, delay=delay_s, client=self._client.name)
         request.replied_ns = self._time.now_ns
-
-    def _has_level(self) -> bool:
-        """Whether every cluster group can certainly replicate due times, which needs all its nodes to be up once."""
-        world = self._client.world
-        return world.profile.weather == "calm" or all(
-            any(one.store.state.used_level >= DELAYS_LEVEL for one in group.running()) for group in world.groups
-        )
 
     async def _ask(self, **fields: object) -> Outcome:
         world = self._client.world

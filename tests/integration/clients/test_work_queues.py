@@ -394,7 +394,7 @@ async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
 @pytest.mark.spec("B478", "O984")
 @pytest.mark.parametrize("is_queue", [True, False])
 async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_path: Path, is_queue: bool) -> None:
-    """The queue cannot be recorded, because a node has been down since before it was configured."""
+    """The new leader's lower limit waits for the other running member, but not for the one that is down."""
     path = tmp_path / "stan.conf"
     options = configure(path, "", PATIENT, "max_msgs: 1")
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
@@ -413,7 +413,6 @@ async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_pat
             await publish_numbered(client, "jobs", 3)
             await admin(nodes.url, "cluster", "transfer", outdated.node_id, "--yes")
             await wait_problem(outdated, "settings_inherited")
-            assert ("feature level 4 is not in effect" in first.log) == is_queue
             await wait_stored(outdated, "jobs", 3, last=3)
             configure(path, "", PATIENT, "max_msgs: 1")
             await reload(first)

@@ -3,11 +3,11 @@
 import time
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from raft.engine import Role
-from raft.membership import Member
 from raft.node.statistics import NodeStatistics, PeerStatistics
 from server.broker.recent_counts import RECENT_NS, RecentRefusals, RefusedWrite
 from server.clock import monotonic_ns
@@ -85,7 +85,7 @@ INTERNALS = Internals(
     last_loop_lag_ns=1_500_000,
     longest_iteration_s=0.012,
     loop_load=0.83,
-    level=FeatureLevel(lambda: 0, lambda: {Member("b", ""): 0}),
+    level=Mock(spec=FeatureLevel, in_effect=6, used=0, awaited=lambda: ["b"]),
 )
 LINKS = (
     SimpleNamespace(
@@ -388,7 +388,7 @@ def test_unlabelled_metrics_have_the_expected_values(source):
         "stan_delivery_pending_messages": 21,
         "stan_delivery_stalled_subscriptions": 1,
         "stan_delivery_silent_subscriptions": 2,
-        "stan_feature_level": 1,
+        "stan_feature_level": 6,
         "stan_feature_level_used": 0,
         "stan_raft_term": 7,
         "stan_raft_held": 0,
