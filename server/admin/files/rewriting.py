@@ -75,9 +75,7 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
 def compact(  # noqa: PLR0913, PLR0917  options of a command
     directory: Annotated[Path, typer.Option("--dir", help="Data directory of a stopped server.")],
     compress: Annotated[bool, typer.Option("--compress", help="Compress the stored messages.")] = False,
-    decompress: Annotated[
-        bool, typer.Option("--decompress", help="Decompress them, for a release without compression.")
-    ] = False,
+    decompress: Annotated[bool, typer.Option("--decompress", help="Decompress the stored messages.")] = False,
     log_path: OwnLogPath = None,
     key: KeyOption = "",
     cipher: CipherOption = "",

@@ -395,7 +395,7 @@ def test_data_commands(terminal: Terminal) -> None:
     terminal.stop()
 
     run_alone(terminal, "../reference/storage.md", "--compress")
-    run_alone(terminal, "../../CHANGELOG.md", "--decompress")
+    terminal.run("stan-admin compact --dir data --decompress")
     (_, erase) = (block for block, *_ in Page("docs/reference/storage.md").blocks if "stan-admin compact" in block)
     terminal.run(alone(erase))
     terminal.run("stan-admin verify data", "channels 1", "messages 1,000", "subscriptions 1")
