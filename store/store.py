@@ -425,9 +425,6 @@ class Store:
         """Write a snapshot of the durable state into `directory`. Return its index and term. Blocks; thread-safe."""
         if self.state.is_incomplete:
             raise StoreError("its own store is incomplete")
-        # Release 0.8.0 would take the channel's size as exact, and remove too much. It rejects a snapshot with gaps.
-        if any(not recount.gaps for recount in list(self.state.recounts.values())):
-            raise StoreError("a channel with damaged messages is being measured again")
         return self._backend.copy(directory)
 
     @property

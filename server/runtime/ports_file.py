@@ -80,9 +80,7 @@ class PortsFile:
 
     def _remove_abandoned(self) -> None:
         for path in self.path.parent.glob(_NAME.format("*")):
-            pid = path.stem.rpartition("_")[2]
-            # Servers of earlier releases hold no lock, so check that the process is gone as well.
-            if is_abandoned(path) and not Path("/proc", pid).exists():
+            if is_abandoned(path):
                 path.unlink(missing_ok=True)
 
     def _error(self, verb: str, error: OSError) -> OptionError:

@@ -108,7 +108,6 @@ class Scrubber:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="scrub")
         self._busy_s = 0.0
         self._load()
-        self._last_step = self.position or ScrubPosition()
 
     @property
     def is_overdue(self) -> bool:
@@ -178,7 +177,7 @@ class Scrubber:
             await self.save()
 
     async def save(self) -> None:
-        content = encode_state(self.history, self.position and self.position.lasting(self._last_step), self.damages)
+        content = encode_state(self.history, self.position, self.damages)
         await asyncio.wrap_future(self._thread.submit(self._write, content, is_synced=bool(self.damages)))
 
     def _begin(self) -> None:
@@ -201,7 +200,6 @@ class Scrubber:
                 continue
             if self.position is position:  # otherwise a request has restarted the pass
                 self.position = step.following
-                self._last_step = position
             if loop.time() >= saved_s + SAVE_INTERVAL_S:
                 saved_s = loop.time()
                 await self.save()

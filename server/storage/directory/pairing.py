@@ -10,7 +10,8 @@ a store or streams that are not in the directory itself. Three rules protect tho
 
 Invariant: the journal with which a store last ran has every token of that store.
 
-Only recorded paths are followed. Releases up to 0.11.0 record none, and a directory that has moved is not searched for.
+Only recorded paths are followed. An outside part may have none until the next start, and a directory that has moved
+is not searched for.
 """
 
 import logging
@@ -87,7 +88,8 @@ def check_owner(directory: Path, part: Path) -> None:
 def check_store_is_free(directory: Path) -> None:
     """Raise DirectoryInUseError if a server on another directory has the linked store open.
 
-    This finds the releases up to 0.12.0, which do not take the store's lock. Call it before opening the store.
+    The store's lock cannot show that if the link leads into the other server's data directory, because a server takes
+    that lock only for a linked or mounted store. Call this before opening the store.
     """
     store = directory / STORE_DIRECTORY
     if _is_outside(directory, store) and read_data_path(store) != directory.resolve() and is_open(store):
@@ -117,7 +119,7 @@ def check_newest_journal(directory: Path, journal: Path, *, may_be_ahead: bool) 
     if tokens := find_tokens(store):
         has_crashed_elsewhere = not all((journal / token.name).exists() for token in tokens)
     elif _is_outside(directory, store) and not may_be_ahead:
-        # Releases up to 0.12.0 write no token, but their store records a clean stop.
+        # A store from before 0.13.0 has no token even after a crash, but it does record a clean stop.
         has_crashed_elsewhere = not _was_stopped_cleanly(store) and is_ahead(store, journal)
     else:
         has_crashed_elsewhere = False

@@ -48,17 +48,6 @@ class ScrubPosition(NamedTuple):
     def of_message(cls, channel_id: int, seq: int, last_seq: int = 0) -> "ScrubPosition":
         return cls(_TREES.index(layout.MESSAGES), layout.MESSAGE_KEY.pack(channel_id, seq), last_seq)
 
-    def lasting(self, previous: "ScrubPosition") -> "ScrubPosition":
-        """Return where to resume after a restart, given the position of the step that has ended at this one.
-
-        The writer may still join a channel's last blocks. Release 0.9.0 could report them as missing if it resumed
-        among them, so the result is the start of the channel, or at least a step before its end.
-        """
-        if self.stage != _TREES.index(layout.MESSAGES) or not self.key:
-            return self
-        channel_key = self.key[: layout.ID_KEY.size]
-        return previous if previous.key.startswith(channel_key) else self.of_message(int.from_bytes(channel_key), 0)
-
 
 @dataclass(frozen=True, slots=True)
 class Damage:

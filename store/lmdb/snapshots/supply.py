@@ -67,7 +67,7 @@ class CatchUpSource:
             for name, prefix in prefixes:
                 for key, record in source.items(name, prefix):
                     if _is_supplied(key, record, source.place):
-                        tables[name].append((key, _as_supplied(key, record, source.place)))
+                        tables[name].append((key, record))
         return tables
 
     def parts(self, ranges: Sequence[MissingRange], batch_bytes: int) -> Iterator[list[NumberedPart]]:
@@ -155,13 +155,6 @@ def _is_supplied(key: bytes, record: bytes, place: str) -> bool:
     if key == layout.FORMAT_KEY and records.is_incomplete(content):
         raise StoreError("its own store is incomplete")
     return True
-
-
-def _as_supplied(key: bytes, record: bytes, place: str) -> bytes:
-    """Return the record that a member gets. It receives plain blocks, and release 0.10.0 stores the format as it is."""
-    if key != layout.FORMAT_KEY:
-        return record
-    return records.seal(key, records.with_compression(records.unseal(key, record, place), is_allowed=False))
 
 
 def _first_seq(view: CommitReader, missing: MissingRange) -> int:

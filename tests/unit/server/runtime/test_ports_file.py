@@ -75,18 +75,18 @@ def test_only_files_of_dead_servers_are_removed(tmp_path: Path) -> None:
         PortsFile(str(tmp_path), (1 << 30) + 1),
         tmp_path / "x.ports",
     )
-    earlier = tmp_path / f"nats-streaming-server_{os.getpid()}.ports"
-    for path in (dead.path, earlier, other):
+    reused_pid = PortsFile(str(tmp_path), os.getpid())
+    for path in (dead.path, reused_pid.path, other):
         path.write_text("{}")
     living.write(nats=NATS, monitoring=[])
     living.write(nats=NATS, monitoring=MONITORING)
-    assert sorted(tmp_path.iterdir()) == sorted([living.path, earlier, other])
+    assert sorted(tmp_path.iterdir()) == sorted([living.path, other])
     new = PortsFile(str(tmp_path), 4711)
     new.write(nats=NATS, monitoring=[])
-    assert sorted(tmp_path.iterdir()) == sorted([living.path, new.path, earlier, other])
+    assert sorted(tmp_path.iterdir()) == sorted([living.path, new.path, other])
     new.remove()
     living.remove()
-    assert sorted(tmp_path.iterdir()) == sorted([earlier, other])
+    assert sorted(tmp_path.iterdir()) == sorted([other])
 
 
 @pytest.mark.spec("O121")

@@ -9,7 +9,7 @@ from store.archive.slices import SliceBounds
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetExtensionState, SetLimits
-from store.errors import CorruptionError, StoreError
+from store.errors import CorruptionError
 from store.lmdb import layout
 from store.lmdb.pages import CommitPages
 from store.lmdb.reading.check import check_file
@@ -39,10 +39,23 @@ def test_purge_takes_effect_at_once_and_its_recount_survives_a_restart(pair, off
     assert pair.store.unreadable == {1: 25}
     pair.apply(Expire(1, 55))
     pair.restart()
-    with pytest.raises(StoreError, match="being measured"):
-        pair.store.copy(pair.file.parents[1])
     pair.assert_converges()
     assert pair.store.reads.read_messages(pair.channel, 1, 1, 1) == (55, messages(55, 1, size=1005))
+
+
+def test_snapshot_passes_an_unfinished_recount_on_to_its_receiver(pair, tmp_path_factory):
+    receiver = Pair(tmp_path_factory.mktemp("receiver"), is_encrypted=bool(pair.store.copy_key()))
+    pair.damage(21, SIZES)
+    pair.apply(Expire(1, 55))
+    pair.restart()
+    directory = tmp_path_factory.mktemp("snapshot")
+    pair.store.copy(directory)
+
+    receiver.store.install(receiver.store.prepare(directory, pair.store.copy_key()))
+    assert list(receiver.store.state.recounts) == [1]
+    receiver.host.run_until(lambda: not receiver.store.state.recounts)
+    assert (receiver.channel.first_seq, receiver.channel.total_bytes) == (55, pair.expected.total_bytes)
+    receiver.store.close()
 
 
 def test_size_limit_keeps_unreadable_messages_until_they_are_repaired(pair):

@@ -74,10 +74,8 @@ async def test_position_findings_and_schedule_survive_restarts(tmp_path, monkeyp
         first.position = (await first.check(ScrubPosition.of_message(1, 1))).following
         await first.close()
         second = restart()
-        assert (second.position, list(second.damages)) == (
-            ScrubPosition.of_message(1, 0),  # see `ScrubPosition.lasting`
-            [ScrubPosition.of_message(1, 1)],
-        )
+        assert second.position == ScrubPosition.of_message(1, 11)
+        assert list(second.damages) == [ScrubPosition.of_message(1, 1)]
         await run_until(second, lambda: second.history.finished_ns)
         assert (restart().history.found, restart().history.began_ns) == (1, first.history.began_ns)
         assert (restart().is_overdue, restart(0).is_overdue, restart(1).is_overdue) == (False, False, True)

@@ -209,7 +209,7 @@ def test_encrypt_refuses_an_unrecorded_part_until_a_start_records_it(single, par
 @pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.spec("O1081")
-def test_linked_store_is_refused_while_a_release_without_its_lock_has_it_open(single):
+def test_linked_store_is_refused_while_a_server_without_its_lock_has_it_open(single):
     link_elsewhere("data/store")
     program = "import lmdb; store = lmdb.open('disk'); print(flush=True); open(0).read()"
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:

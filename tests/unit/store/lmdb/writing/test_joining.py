@@ -130,18 +130,18 @@ def test_channel_with_a_small_limit_keeps_small_blocks(store, written):
     assert max(written) < 11_000
 
 
-def test_saved_position_of_a_scrub_is_never_joined(store, monkeypatch):
-    """Release 0.9.0 would not find that block after a rollback."""
+def test_scrub_resumes_inside_a_joined_block(store, monkeypatch):
+    """A saved position may name a block that the writer has since joined with its predecessor."""
     monkeypatch.setattr("store.lmdb.reading.scrub.STEP_RECORDS", 6)
     store.trickle(59, 10)
-    first = ScrubPosition.of_message(0, 0)
-    second = store.scrub(first).following
-    third = store.scrub(second).following
+    position = store.scrub(store.scrub(ScrubPosition.of_message(0, 0)).following).following
     store.trickle(1, 10)
     with store.messages_table() as transaction:
-        assert not transaction.get(third.key)
-        assert transaction.get(third.lasting(second).key)
-    assert second.lasting(first) == ScrubPosition.of_message(1, 0)
+        assert not transaction.get(position.key)
+
+    step = store.scrub(position)
+    assert step.damage is None
+    assert step.following > position
 
 
 def test_blocks_from_before_a_restart_are_joined(store):
