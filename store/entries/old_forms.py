@@ -8,7 +8,7 @@ Release 0.5.0 has neither operation, and logs the same changes as extra fields o
 | SetMark | CloseClient without a client ID, with `added_mark` or `removed_mark` |
 | RecordGroupToken | a repetition of the log's InitCluster, with `other_group` and `other_token` |
 
-The old forms must stay readable, because journals contain them. A leader also writes them until level 5 is used (O696).
+The old forms must stay readable, because journals contain them, and a leader of 0.15.0 writes them (O696).
 Releases before 0.5.0 apply them without effect, so their nodes lack the marks and tokens. That is tolerable only
 because no operation's result depends on either. Do not add another form: give a new meaning a new operation.
 """

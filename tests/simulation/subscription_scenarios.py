@@ -268,10 +268,8 @@ def restore_of_a_standalone_partition(world: Scenario) -> None:
 
 @scenario(node_counts=(1,), weather="rough")
 def restore_without_partitioning(world: Scenario) -> None:
-    """After a restore, the pings of the backup's connections fail, and no feature level prevents a downgrade (O788)."""
+    """After a restore, the pings of the backup's connections fail (O788)."""
     _restore_without_the_subscription(world)
-    if world.serving().store.state.used_level:
-        raise ViolationError("O788", "the restore has used a feature level")
 
 
 # ---- subscribe requests that time out
