@@ -5,7 +5,7 @@ and `stan-admin` share one model for each request and result, in `server/protoco
 """
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Annotated, Any, ClassVar, Final, Generic, NamedTuple, Self, TypeAlias, TypeVar
 
@@ -177,14 +177,8 @@ class Request(BaseModel, Generic[Result]):
                 text = f"unknown field {format_value(name)}, allowed: {', '.join(names)}"
                 raise RequestError(text, field=name, value=value)
         # No type accepts the ellipsis, so a null or a missing field gets the same error as a value of the wrong type.
-        given = fields.keys() - cls.ignored(fields)
-        checked = [name for name, field in cls.model_fields.items() if name in given or field.is_required()]
+        checked = [name for name, field in cls.model_fields.items() if name in fields or field.is_required()]
         return cls.model_validate({name: ... if fields.get(name) is None else fields[name] for name in checked})
-
-    @classmethod
-    def ignored(cls, _fields: Mapping[str, object], /) -> Iterable[str]:
-        """Return the names of the request's fields to drop without validation, for compatibility with release 0.2.0."""
-        return ()
 
     def document(self) -> dict[str, Any]:
         """Return the JSON object to send. It has only the fields that were set, since older servers lack newer ones."""

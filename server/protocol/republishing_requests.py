@@ -1,6 +1,5 @@
 """The data API's requests that copy messages and replay dead letters, and those that prepare for that. Pure."""
 
-from collections.abc import Iterable, Mapping
 from typing import Annotated
 
 from pydantic import Field, Strict
@@ -61,16 +60,10 @@ class ReplayDeadLetters(Request[Republished]):
     keeps_data = True
     is_idempotent = True
     channel: Text
-    first: Number | None = None
-    """Ignored. A replay starts at the oldest dead letter, because only a channel's oldest messages can be removed."""
     last: Number | None = None
 
     def reports_change(self, result: Republished, /) -> bool:
         return result.is_complete
-
-    @classmethod
-    def ignored(cls, _fields: Mapping[str, object], /) -> Iterable[str]:
-        return ("first",)
 
 
 class ProbeTarget(Request[str]):

@@ -181,7 +181,7 @@ class Traffic:
                 ("channels.delete", of_channel),
                 ("channels.purge", of_channel | {"first": random.randrange(channel.last_seq + 3)}),
                 ("durables.remove", of_durable),
-                ("durables.reset", of_durable | {"to": random.choice(("first", "last", "new"))}),
+                ("durables.reset", of_durable | {"to": "sequence", "value": random.randrange(channel.last_seq + 2)}),
                 ("durables.close_and_reset", of_durable | {"next": random.randrange(channel.last_seq + 2)}),
             )
         )

@@ -322,4 +322,6 @@ class Users:
                         if random.random() < 0.5:
                             await command("change.durables.remove", id=one["id"])
                         else:
-                            await command("change.durables.reset", id=one["id"], to=random.choice(("first", "new")))
+                            end = (await command("read.messages", count=0) or {}).get("end", 0)
+                            sequence = random.choice((1, end + 1))
+                            await command("change.durables.reset", id=one["id"], to="sequence", value=sequence)

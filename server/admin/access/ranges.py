@@ -3,9 +3,8 @@
 Each is a sequence or a time, and both ends are inclusive. A time is converted to a sequence by the server.
 """
 
-import re
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
@@ -30,9 +29,6 @@ To = Annotated[
         help="End at a sequence, a time, or a duration ago, inclusive. Defaults to the current newest message.",
     ),
 ]
-
-_INTEGER: Final = re.compile(r"(?!\d{8}_)\s*([-+]?\d(?:_?\d){0,99})(?:\.0+)?\s*", re.ASCII)
-"""The other spellings of a number, for the options that were integers. `20260131_0830` is a time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,22 +60,19 @@ def parse_range(
 
     Scripts rely on the exit status, which is 1 for such a command and for a listing, and 2 for the others.
     """
-    was_integer = not (is_listing or is_strict)
-    status = USAGE_STATUS if was_integer else 1
+    status = 1 if is_listing or is_strict else USAGE_STATUS
 
     def parse(option: str, text: str | None) -> Bound:
         if text is None:
             return Bound()
         sequence = parse_sequence(text)
-        if was_integer and (match := _INTEGER.fullmatch(text)):
-            sequence = max(int(match[1]), 0)
         if sequence == 0 and not (is_listing and option == "--from"):  # other tools take it for "unlimited"
             fail(f"{option} cannot be {text!r}, allowed: a sequence of at least 1, or a time", status)
         if sequence is not None:
             if not is_strict:  # such a command refuses a sequence beyond the channel's end
                 _check_not_a_time(address, channel, option, text, status)
             return Bound(sequence=min(sequence, INTEGER_MAX))
-        time_ns = past_time_ns(address, channel, option, text, "a sequence, ", is_strict=is_strict, status=status)
+        time_ns = past_time_ns(address, channel, option, text, "a sequence, ", status=status)
         return Bound(time_ns=time_ns)
 
     first, last = parse("--from", begin), parse("--to", end)

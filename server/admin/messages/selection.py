@@ -66,7 +66,7 @@ class MessageSelection:
         last: int | None,
         text: bytes,
     ) -> None:
-        begin = bounds[0] or None  # earlier releases ignore an empty --from
+        begin = bounds[0] or None  # a script may pass an empty --from before it has a position
         end = bounds[1]
         if last is not None and (begin or count is not None):
             fail("--last cannot be used with --from or --count")

@@ -36,7 +36,7 @@ KEEPING_DATA: Final = frozenset(
         "restore",
     )
 )
-"""The commands that accept `--yes` but destroy no data, so empty or ambiguous arguments stay allowed, as in 0.2.0.
+"""The commands that accept `--yes` but destroy no data, so a script may pass an unset option as empty.
 
 Listing the exemptions means that a new command with `--yes` is checked by default. `backup --keep` is checked too.
 """
@@ -180,7 +180,7 @@ def _option_value(word: str, remaining: Iterator[str], options: dict[str, TyperO
 
     value = next(remaining, None)
     following = (value or "").partition("=")[0]
-    if following in options and following != "-h":  # earlier releases accept -h as a value
+    if following in options and following != "-h":  # -h may be a name or a password
         fail(
             f"{name} has no value: it is followed by the option {following},"
             f" allowed: {name} VALUE, or {name}=VALUE if the value looks like an option"

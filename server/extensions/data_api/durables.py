@@ -23,12 +23,9 @@ from server.protocol.data_requests import (
 )
 from server.protocol.durable_requests import CloseAndReset, ClosedAndReset, DurableClient, ReadDurableClients
 from server.protocol.stan_pb2 import SubscriptionRequest
-from store.errors import CorruptionError
 from store.machine.state import Channel, QueueGroup, Refusal, Subscription
 
 REPLY_MAX_DURABLES: Final = 100
-
-START_POSITIONS: Final = {"first": stan_pb2.First, "last": stan_pb2.LastReceived, "new": stan_pb2.NewOnly}
 
 
 def handlers(port: BrokerPort) -> Handlers:
@@ -186,7 +183,7 @@ def _remove(port: BrokerPort, request: RemoveDurable, done: Respond[Removed]) ->
 
 
 def _reset(port: BrokerPort, request: ResetDurable, done: Respond[Repositioned]) -> None:
-    start = _start_position(port, request)
+    start = _start_at(port.admin.channel(request.channel), "value", request.value)
     durable = _existing(_find_unchanged(port, request), request.id)
     port.admin.reset_durable(
         durable,
@@ -207,25 +204,6 @@ def _close_and_reset(port: BrokerPort, request: CloseAndReset, done: Respond[Clo
         request.requester,
         lambda seq: done(seq if isinstance(seq, Refusal) else Committed(ClosedAndReset(next=seq, closed=closed))),
     )
-
-
-def _start_position(port: BrokerPort, request: ResetDurable) -> SubscriptionRequest:
-    """Convert the target of a durable's reset into a subscription's start position, even if it is past the end."""
-    value = request.value
-    if request.to in START_POSITIONS:
-        return SubscriptionRequest(startPosition=START_POSITIONS[request.to])
-    channel = port.admin.channel(request.channel)
-    if value is None:
-        raise InvalidValueError("value", value, "a non-negative integer")
-    if request.to == "time":
-        if value > max(port.shell.wall_ns(), channel.last_timestamp_ns):
-            allowed = "a time in the past, in Unix nanoseconds"
-            raise InvalidValueError("value", value, allowed)
-        try:  # a client's time delta would be measured from a second reading of the clock
-            value = port.store.reads.first_message_at_or_after(channel, value)
-        except CorruptionError as error:
-            raise RequestError(f"cannot search the channel by time: {error}", field="value", value=value) from error
-    return _start_at(channel, "value", value)
 
 
 def _start_at(channel: Channel, field: str, value: int) -> SubscriptionRequest:

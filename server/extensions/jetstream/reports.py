@@ -13,7 +13,7 @@ from typing import Final
 from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
 from server.protocol.bridge_status import BridgeStatus
-from server.protocol.data_requests import BridgeStatusPage, ReadBridgeStatus, ReadJetStream
+from server.protocol.data_requests import BridgeStatusPage, ReadBridgeStatus
 from server.protocol.sublist import Sublist
 
 PAGE_MAX: Final = 250
@@ -57,16 +57,6 @@ class BridgeReports:
             is_cut=len(names) < len(selected),
             is_stalled=is_stalled,
         )
-
-    async def everything(self, _request: ReadJetStream) -> list[BridgeStatus]:
-        """Check all mirrors and sources. If they do not fit into one reply, an error takes the place of the rest."""
-        rows, _ = await self._check(self.mirrors.mirrors_and_sources(), CHECK_TIMEOUT_S)
-        if _fitting(rows, self.port.max_payload) == len(rows):
-            return rows
-        rows.sort(key=lambda row: (not row.trouble, not row.lag))
-        trouble = f"not all {len(rows)} mirrors and sources fit into one reply: upgrade stan-admin to see them"
-        rest = BridgeStatus(channel="...", stream="...", direction="to", last_sequence=0, lag=None, trouble=trouble)
-        return [*rows[: _fitting((rest, *rows), self.port.max_payload) - 1], rest]
 
     def _select(self, after: str, selected: list[tuple[str, MirrorOrSource | None]]) -> Iterator[None]:
         """Fill `selected` with one page plus one of the mirrors and sources whose channel names sort after `after`.

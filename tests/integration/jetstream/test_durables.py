@@ -253,7 +253,8 @@ async def test_consumer_skips_messages_purged_from_the_channel(scene: Scene, gro
 async def test_durable_is_kept_if_the_stream_has_only_a_placeholder_for_its_message(scene: Scene) -> None:
     await scene.publish(1)
     await scene.api("STREAM.UPDATE", **(await scene.api("STREAM.INFO"))["config"] | {"max_msg_size": 300})
-    await scene.nats.request("_STAN.data.test-cluster.read.jetstream", b"{}", timeout_s=DEADLINE_S)  # the mirror checks
+    # The status request makes the mirror check its stream.
+    await scene.nats.request("_STAN.data.test-cluster.read.jetstream.status", b"{}", timeout_s=DEADLINE_S)
     async with await RawClient.connect(scene.url, "publisher") as client:
         await asyncio.gather(*(client.publish_nowait(scene.channel, one) for one in (bytes(400), b"payload")))
         await client.close()

@@ -67,7 +67,7 @@ class Scene:
 
     async def statuses(self) -> dict[str, Any]:
         defaults = {"offset": 0, "lost": 0, "lost_sequences": []}
-        return {one["channel"]: defaults | one for one in await self.data("read.jetstream")}
+        return {one["channel"]: defaults | one for one in (await self.data("read.jetstream.status"))["copies"]}
 
     async def wait_clean(self, count: int) -> None:
         await eventually(self.statuses, lambda found: sum(map(_is_clean, found.values())) == count)

@@ -10,7 +10,7 @@ import pytest
 
 from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import send_request
-from server.protocol.data_requests import BeginComparison, CompareMessages, ReadJetStream
+from server.protocol.data_requests import BeginComparison, CompareMessages
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import Done, in_process
 from tests.support.network.nats_process import NatsProcess
@@ -135,9 +135,6 @@ def test_status_and_verify_commands_need_no_direct_connection_to_jetstream(tmp_p
             publish(nats.url, [*names, "other"], 10)
             assert [row["channel"] for row in wait_mirrored(admin, 41)] == sorted([*names, "in"])
             assert admin("jetstream", "status").err == 'stan-admin: warning: `mirror` entry "typo" matches no channel\n'
-            *shown, rest = send_request(ClusterAddress(server=nats.url), ReadJetStream())
-            assert shown
-            assert rest.trouble.startswith("not all 41 mirrors and sources fit into one reply")
 
             check_verify(admin, nats.url, hub.url)
 

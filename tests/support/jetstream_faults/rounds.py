@@ -284,12 +284,12 @@ class _Round:
     async def _status(self) -> object:
         """Request the status, and record its clean rows as claims. Return the others, or the error."""
         asked_ns = time.time_ns()
-        reply = await self._channels.request("read.jetstream")
+        reply = await self._channels.request("read.jetstream.status")
         answered_ns = time.time_ns()
         self._note(f"status, after {(answered_ns - asked_ns) / 1e9:.3f} s: {reply}")
         if "error" in reply:
             return reply
-        rows: dict[str, dict[str, Any]] = {row["channel"]: row for row in reply["result"]}
+        rows: dict[str, dict[str, Any]] = {row["channel"]: row for row in reply["result"]["copies"]}
         unclean = [row for row in rows.values() if row["trouble"] or row["lag"] != 0]
         for pair in self._pairs:
             row = rows.get(pair.channel, {})  # to an operator, a missing row looks clean too

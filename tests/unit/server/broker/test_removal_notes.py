@@ -88,7 +88,7 @@ def test_changes_of_a_durable_name_it_and_its_position(kind, owner):
 
         ask(leader, "change.messages.skip", channel="foo", consumer=key(), sequence=7, **ANN)
         ask(leader, "change.durables.close_and_reset", channel="foo", id=key(), next=3, **ANN)
-        ask(leader, "change.durables.reset", channel="foo", id=key(), to="new", **ANN)
+        ask(leader, "change.durables.reset", channel="foo", id=key(), to="sequence", value=11, **ANN)
         ask(leader, "change.durables.remove", channel="foo", id=key(), **ANN)
         assert notes == [
             f'channel="foo" action=skip durable="d" {owner} first=7 last=7 {BY_ANN}',

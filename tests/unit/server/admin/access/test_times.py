@@ -92,15 +92,6 @@ def test_a_time_in_a_daylight_saving_change_needs_an_offset(text, reason):
     assert parse_time_ns(f"{text}+02:00", NOW) == parse_time_ns(f"{text}+01:00", NOW) - 3600 * 10**9
 
 
-@pytest.mark.spec("O651")
-@pytest.mark.usefixtures("central_europe")
-def test_read_only_commands_accept_ambiguous_times():
-    """An example is a local time that occurs twice when daylight saving time ends."""
-    for text in ("2023-10-29T02:30", "2023-03-26T02:30", "2023-11-14+01:00"):
-        assert parse_time_ns(text, NOW, is_strict=False) == int(datetime.fromisoformat(text).timestamp()) * 10**9
-    assert parse_time_ns("+5m", NOW, is_strict=False) == NOW - 300 * 10**9
-
-
 @pytest.mark.spec("O650")
 def test_digits_are_a_sequence_even_if_they_look_like_a_date():
     assert [parse_sequence(text) for text in ("0", "007", "20260331", "seq:20260331")] == [0, 7, 20260331, 20260331]

@@ -13,7 +13,6 @@ from tests.support.leader.harness import leading
 S = 10**9
 
 SEQUENCES = "a sequence up to 11 (the last sequence plus one)"
-TIMES = "a time in the past, in Unix nanoseconds"
 
 KINDS = ({"durable": "d"}, {"durable": "d", "group": "g"})
 
@@ -88,7 +87,6 @@ def test_lookup_shows_the_backlog_and_filters_by_name_client_and_group(leader, k
     assert one["client"] == ("" if "group" in kind else "me")
     name = "d:g" if "group" in kind else "d"
     assert ask(leader, "read.durables", channel="foo", durable=name) == [one]
-    assert ask(leader, "read.durables", channel="foo", durable="d", client=None, group=None) == [one]
     assert ask(leader, "read.durables", channel="foo", durable="other") == []
     assert ask(leader, "read.durables", channel="foo", durable="d", client="you") == []
     assert ask(leader, "read.durables", channel="foo", durable="d", group="h") == []
@@ -109,21 +107,11 @@ def test_removing_a_durable_takes_one_entry_and_leaves_no_trace(leader, kind, is
 
 
 @pytest.mark.spec("O585")
-@pytest.mark.parametrize(
-    ("to", "first"),
-    [
-        ({"to": "first"}, 1),
-        ({"to": "last"}, 10),
-        ({"to": "new"}, 11),
-        ({"to": "sequence", "value": 7}, 7),
-        ({"to": "sequence", "value": 11}, 11),
-        ({"to": "time", "value": 1}, 1),
-    ],
-)
-def test_reset_changes_only_the_position_and_resumes_with_unflagged_messages(leader, kind, is_connected, to, first):
+@pytest.mark.parametrize(("value", "first"), [(0, 1), (1, 1), (7, 7), (11, 11)])
+def test_reset_changes_only_the_position_and_resumes_with_unflagged_messages(leader, kind, is_connected, value, first):
     me = left(leader, kind, is_connected=is_connected)
     before, entries = picture(leader), len(leader.log.applied)
-    assert ask(leader, "change.durables.reset", **found(leader), **to) == {"next": first}
+    assert ask(leader, "change.durables.reset", **found(leader), to="sequence", value=value) == {"next": first}
     assert len(leader.log.applied) == entries + 1
     assert picture(leader) == before
     assert back(leader, me, kind) == list(range(first, 11))
@@ -146,7 +134,7 @@ def test_position_of_an_offline_queue_group_can_be_reset_without_a_record_of_its
     me = left(leader, kind, is_connected=False)
     (group,) = leader.store.state.groups.values()
     group.last_member = FormerMember()
-    ask(leader, "change.durables.reset", **found(leader), to="last")
+    ask(leader, "change.durables.reset", **found(leader), to="sequence", value=10)
     assert leader.store.state.clients == {}
     assert back(leader, me, kind) == [10]
 
@@ -154,7 +142,7 @@ def test_position_of_an_offline_queue_group_can_be_reset_without_a_record_of_its
 def test_change_to_an_online_durable_is_refused_and_names_its_clients(leader, kind):
     me = leader.client()
     me.subscribe("foo", "in", **kind)
-    for verb, more in (("remove", {}), ("reset", {"to": "first"})):
+    for verb, more in (("remove", {}), ("reset", {"to": "sequence", "value": 1})):
         error = refusal(leader, f"change.durables.{verb}", **found(leader), **more)
         assert ask(leader, "read.durables", channel="foo", durable="d")[0]["refused"] == error
         assert error == f'durable "{"d:g" if "group" in kind else "d"}" is online: used by "me"'
@@ -199,7 +187,7 @@ def test_resume_that_follows_an_uncommitted_change_sees_its_result(leader, kind,
     me = left(leader, kind, is_connected=is_connected)
     request = found(leader)
     leader.log.is_applying_at_once = False
-    send(leader, f"change.durables.{verb}", **request, **({"to": "last"} if verb == "reset" else {}))
+    send(leader, f"change.durables.{verb}", **request, **({"to": "sequence", "value": 10} if verb == "reset" else {}))
     if not is_connected:
         leader.feed(me.connect_bytes())
         leader.log.apply_next()
@@ -222,17 +210,17 @@ def test_reset_is_refused_while_the_client_is_connecting(leader):
     request = found(leader)
     leader.log.is_applying_at_once = False
     leader.feed(me.connect_bytes())
-    error = refusal(leader, "change.durables.reset", **request, to="last")
+    error = refusal(leader, "change.durables.reset", **request, to="sequence", value=10)
     assert error == 'client "me" is connecting or closing: try again'
     leader.log.apply_next()
     leader.loop.run()
     leader.feed(me.close_bytes())
-    error = refusal(leader, "change.durables.reset", **request, to="last")
+    error = refusal(leader, "change.durables.reset", **request, to="sequence", value=10)
     assert error == 'durable "d" is online: used by "me"'
     leader.log.is_applying_at_once = True
     leader.log.apply_next()
     leader.loop.run()
-    assert ask(leader, "change.durables.reset", **request, to="last") == {"next": 10}
+    assert ask(leader, "change.durables.reset", **request, to="sequence", value=10) == {"next": 10}
 
 
 @pytest.mark.parametrize("committed", [0, 1])
@@ -241,7 +229,7 @@ def test_change_is_atomic_when_leadership_ends(leader, kind, is_connected, verb,
     me = left(leader, kind, is_connected=is_connected)
     before, request = picture(leader), found(leader)
     leader.log.is_applying_at_once = False
-    send(leader, f"change.durables.{verb}", **request, **({"to": "last"} if verb == "reset" else {}))
+    send(leader, f"change.durables.{verb}", **request, **({"to": "sequence", "value": 10} if verb == "reset" else {}))
     leader.lose(committed=committed)
     leader.loop.run()
     assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
@@ -260,29 +248,22 @@ def test_change_is_atomic_when_leadership_ends(leader, kind, is_connected, verb,
 @pytest.mark.parametrize(
     ("fields", "error"),
     [
-        ({"to": "soon"}, 'to cannot be "soon", allowed: first, last, new, sequence, time'),
-        ({}, "to cannot be null, allowed: first, last, new, sequence, time"),
+        ({"to": "soon", "value": 1}, 'to cannot be "soon", allowed: sequence'),
+        ({}, "to cannot be null, allowed: sequence"),
         ({"to": "sequence"}, "value cannot be null, allowed: a non-negative integer"),
         ({"to": "sequence", "value": -3}, "value cannot be -3, allowed: a non-negative integer"),
         ({"to": "sequence", "value": 12}, f"value cannot be 12, allowed: {SEQUENCES}"),
-        ({"to": "time", "value": 2**62}, f"value cannot be {2**62}, allowed: {TIMES}"),
-        ({"to": "first", "id": 77}, "the durable was removed or reset in the meantime: run the command again"),
-        ({"to": "first", "channel": "bar"}, 'there is no channel "bar"'),
+        (
+            {"to": "sequence", "value": 1, "id": 77},
+            "the durable was removed or reset in the meantime: run the command again",
+        ),
+        ({"to": "sequence", "value": 1, "channel": "bar"}, 'there is no channel "bar"'),
     ],
 )
 def test_invalid_reset_request_changes_nothing(leader, fields, error):
     me = left(leader, KINDS[0], is_connected=True)
     assert refusal(leader, "change.durables.reset", **found(leader) | fields) == error
     assert back(leader, me, KINDS[0])[:2] == ["3r1", "4r1"]
-
-
-@pytest.mark.spec("O671")
-@pytest.mark.parametrize(
-    ("to", "value", "expected"), [("sequence", 0, 1), ("time", 0, 1), ("new", 3, 11), ("first", None, 1)]
-)
-def test_unambiguous_reset_positions_keep_their_meaning_from_earlier_releases(leader, to, value, expected):
-    left(leader, KINDS[0], is_connected=True)
-    assert ask(leader, "change.durables.reset", **found(leader), to=to, value=value) == {"next": expected}
 
 
 def test_removal_ignores_subscriptions_that_are_not_durable(leader):
@@ -314,19 +295,6 @@ def test_offline_time_survives_a_restart_and_is_cleared_on_resume(leader, kind, 
     assert offline_since(leader) == 0
 
 
-@pytest.mark.spec("O651")
-def test_reset_to_the_timestamp_of_a_message_is_exact_while_the_clock_advances(leader, kind):
-    me = left(leader, kind, is_connected=True)
-    for _ in range(2):
-        leader.loop.move(1)
-        me.publish("foo")
-    time_ns = leader.store.reads.timestamp_of(leader.channel("foo"), 11)
-    subscriptions = leader.leadership.components.subscriptions
-    subscriptions.wall_ns = lambda: leader.wall_ns() + 1000
-    assert ask(leader, "change.durables.reset", **found(leader), to="time", value=time_ns) == {"next": 11}
-    assert ask(leader, "change.durables.reset", **found(leader), to="time", value=time_ns + 1) == {"next": 12}
-
-
 @pytest.mark.spec("O652")
 def test_preview_of_a_reset_counts_skipped_and_repeated_messages(leader, kind):
     me = leader.client()
@@ -347,7 +315,7 @@ def test_preview_of_a_reset_counts_skipped_and_repeated_messages(leader, kind):
 
 
 @pytest.mark.spec("O652")
-@pytest.mark.parametrize(("verb", "more"), [("remove", {}), ("reset", {"to": "new"})])
+@pytest.mark.parametrize(("verb", "more"), [("remove", {}), ("reset", {"to": "sequence", "value": 11})])
 def test_change_to_a_durable_is_refused_if_it_was_used_while_the_operator_was_confirming(leader, kind, verb, more):
     me = left(leader, kind, is_connected=True)
     since_ns = offline_since(leader)

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from server.protocol.data_requests import MoveDurable
 from tests.support.leader.data_requests import answers, ask, refusal, send, send_bytes
 from tests.support.leader.harness import leading
 
@@ -15,23 +14,20 @@ RELEASED = {
     "change.channels.move": {"channel": "foo", "to": "eu"},
     "change.channels.purge": {"channel": "foo", "id": 1, "first": 3},
     "change.clients.close": {"client": "me"},
-    "change.dead_letters.replay": {"channel": "foo", "first": 1, "last": 2},
+    "change.dead_letters.replay": {"channel": "foo", "last": 2},
     "change.durables.remove": {"channel": "foo", "id": 1},
     "change.durables.reset": {"channel": "foo", "id": 1, "to": "sequence", "value": 1},
     "change.jetstream.move": {"channel": "foo", "id": 1, "keep": False},
     "change.messages.copy": {"channel": "foo", "target": "bar", "first": 1, "last": 2},
 }
-"""All fields that `stan-admin` of release 0.2.0 sends, apart from `from`."""
+"""Fields that `stan-admin` of release 0.15.0 sends, apart from `from`."""
 
 DESTROYING = {verb for verb in RELEASED if verb.endswith(("delete", "purge", "remove", "reset", "jetstream.move"))}
-
-UNCHECKED = {("read.durables", "client"), ("read.durables", "group"), ("change.dead_letters.replay", "first")}
-"""The fields in which release 0.2.0 accepts any value."""
 
 INVALID = {
     str: (None, "", 1, True, ["foo"]),
     int: (None, "", "1", True, False, 1.0, float("nan"), -1, 2**63),
-    bool: ("",),
+    bool: (None, "", 1, "yes"),
 }
 
 
@@ -60,8 +56,6 @@ def test_invalid_value_is_refused_with_its_field_and_the_allowed_forms(leader):
     for verb, fields in RELEASED.items():
         for name, valid in fields.items():
             for value in INVALID[type(valid)]:
-                if (verb, name) in UNCHECKED:
-                    continue
                 error = refusal(leader, verb, **fields | {name: value})
                 assert error.startswith(f"{name} cannot be {json.dumps(value)}, allowed: "), verb
 
@@ -70,15 +64,13 @@ def test_invalid_value_is_refused_with_its_field_and_the_allowed_forms(leader):
 def test_every_field_of_every_request_states_its_allowed_values(leader):
     for verb, (kind, _) in leader.leadership.components.extensions[-1].verbs.items():
         for name in kind.model_fields if verb != "read.leader" else ():
-            if (verb, name) in UNCHECKED or (verb, name) == ("change.jetstream.move", "keep"):
-                continue
             assert refusal(leader, verb, **{name: {}}).startswith(f"{name} cannot be {{}}, allowed: "), verb
 
 
 @pytest.mark.spec("O671")
 @pytest.mark.parametrize("sender", [None, "", 7])
 def test_from_field_of_an_admin_request_accepts_any_json_value(leader, sender):
-    """The field names the requester and is only logged. Release 0.2.0 accepts any value too."""
+    """The field names the requester and is only logged."""
     assert ask(leader, "read.messages", channel="foo", **{"from": sender})["next"] == 4
     assert ask(leader, "change.channels.purge", channel="foo", id=1, first=1, **{"from": sender})["messages"] == 0
 
@@ -104,7 +96,7 @@ def test_admin_requests_of_the_last_release_pass_field_validation(verb):
 
 @pytest.mark.spec("O671")
 def test_non_destructive_admin_requests_may_have_unknown_and_repeated_fields():
-    """As in release 0.2.0, an unknown field is ignored, and the last of two values applies."""
+    """An unknown field is ignored, and the last of two values applies."""
     with leading(allow_data_requests=True) as leader:
         leader.client().publish("foo", 3)
         for verb in sorted(RELEASED.keys() - DESTROYING):
@@ -121,16 +113,9 @@ def test_non_destructive_admin_requests_may_have_unknown_and_repeated_fields():
     ("verb", "fields", "result"),
     [
         ("read.durables", {"durable": " "}, []),
-        ("read.durables", {"durable": "d", "client": "", "group": 7}, []),
         ("change.channels.purge", {"id": 1, "first": 0}, {"messages": 0, "first": 1}),
-        ("change.dead_letters.replay", {"first": None, "last": 0}, {"count": 0, "next": 1, "last": 0, "damage": []}),
+        ("change.dead_letters.replay", {"last": 0}, {"count": 0, "next": 1, "last": 0, "damage": []}),
     ],
 )
-def test_unambiguous_values_keep_their_meaning_from_earlier_releases(leader, verb, fields, result):
+def test_unusual_but_unambiguous_values_are_accepted(leader, verb, fields, result):
     assert ask(leader, verb, channel="foo", **fields) == result
-
-
-@pytest.mark.spec("O671")
-def test_keep_field_accepts_any_truthy_or_falsy_value():
-    found = [MoveDurable.parse({"channel": "foo", "id": 1, "keep": one}).keep for one in (None, 0, 1, "yes")]
-    assert found == [False, False, True, True]

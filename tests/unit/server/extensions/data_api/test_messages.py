@@ -44,8 +44,8 @@ def sequences(answer) -> list[int]:
         ({"since": 0}, [1, 2, 3, 4, 5], 6),
         ({"since": 2**63 - 1}, [], 6),
         ({"count": 0}, [], 1),
-        ({"first": 4, "since": None, "last": None}, [4, 5], 6),
-        ({"since": 0, "last": -1}, [1, 2, 3, 4, 5], 6),
+        ({"first": 4, "since": 0, "last": 1}, [4, 5], 6),
+        ({"since": 0, "last": 1}, [1, 2, 3, 4, 5], 6),
     ],
 )
 def test_read_selects_a_range_or_the_newest_messages_and_says_where_to_continue(

@@ -105,7 +105,7 @@ def test_with_partitioning_only_the_channel_owner_answers_admin_requests_and_wil
 CHANGES = {
     "change.channels.purge": {"id": 1, "first": 3},
     "change.durables.remove": {"id": 1},
-    "change.durables.reset": {"id": 1, "to": "first"},
+    "change.durables.reset": {"id": 1, "to": "sequence", "value": 1},
     "change.durables.close_and_reset": {"id": 1, "next": 1},
     "change.channels.delete": {"id": 1},
     "change.messages.copy": {"target": "bar"},

@@ -71,7 +71,6 @@ def test_pages_list_every_mirror_once_and_the_entries_that_match_none(bridge: An
     second = ask(bridge.leader, VERB, after=first["copies"][-1]["channel"])
     assert [(page["is_cut"], page["unmatched"]) for page in (first, second)] == [(True, []), (False, ["z.>"])]
     assert [(row["channel"], row["lag"]) for row in first["copies"] + second["copies"]] == [(one, 5) for one in names]
-    assert len(ask(bridge.leader, "read.jetstream")) == len(names)
 
 
 @pytest.mark.spec("O750")
@@ -92,7 +91,7 @@ def test_status_does_not_wait_if_checks_are_off_or_jetstream_is_disconnected(bri
     bridge.copies.append(FakeMirror("m.1", hangs=True))
     assert [row["trouble"] for row in ask(bridge.leader, VERB, check=False)["copies"]] == [TIMED_OUT]
     bridge.connection.is_connected = False
-    assert [row["trouble"] for row in ask(bridge.leader, "read.jetstream")] == [NOT_CONNECTED]
+    assert [row["trouble"] for row in ask(bridge.leader, VERB)["copies"]] == [NOT_CONNECTED]
 
 
 @pytest.mark.spec("O750")
