@@ -4,8 +4,8 @@ A single file supplies both the NATS and the streaming settings. With two files,
 and the streaming settings only from `-sc`.
 """
 
-import codecs
 import errno
+import json
 import os
 import re
 import stat
@@ -125,7 +125,7 @@ def _read(path: str, *, warnings: list[str]) -> str:
         content = file.read(FILE_MAX_BYTES + 1)
     if len(content) > FILE_MAX_BYTES:
         raise OSError(errno.EFBIG, f"larger than {FILE_MAX_BYTES} bytes", path)
-    encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
+    encoding = json.detect_encoding(content).removesuffix("-sig")  # the lexer skips the byte order mark of UTF-8
     if encoding == "utf-8":  # comments may have any encoding (O822)
         content = _STRING_OR_COMMENT.sub(
             lambda match: match[0].decode(errors="replace").encode() if match["comment"] else match[0], content

@@ -6,7 +6,7 @@ expanded in the path, and all lines except the JWT and the seed are ignored.
 """
 
 import base64
-import codecs
+import json
 import os
 import re
 from collections.abc import Mapping
@@ -51,9 +51,7 @@ class KeyFile:
     def read(self) -> UserKey:
         """Read and parse the file. Raises OptionError, whose message never contains the file's content."""
         content = files.read(os.path.expanduser(os.path.expandvars(self.path)), self._kind, self.key)  # noqa: PTH111
-        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # as written by Windows PowerShell
-            content = content.decode("utf-16", "replace").encode()
-        content = content.removeprefix(codecs.BOM_UTF8)
+        content = content.decode(json.detect_encoding(content), "replace").encode()  # PowerShell writes UTF-16
         jwt = None
         if self.key == CREDENTIALS_KEY:
             jwt = _JWT.search(content)

@@ -19,6 +19,9 @@ LINE_MAX_CHARS: Final = 65 * 1024 * 1024
 
 OBJECT_MAX_LINES: Final = 10_000
 
+_DETECTION_BYTES: Final = 4
+"""The number of bytes that `json.detect_encoding` needs. A pipe may deliver fewer at first."""
+
 _ALLOWED: Final = "messages as `messages ls --json` or `jq .` prints them (`jq .` converts any other layout)"
 
 _STRING: Final = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
@@ -85,10 +88,10 @@ class MessageLines:
         is_final = not chunk
         if self._decoder is None:
             chunk = self._head = self._head + chunk
-            if len(chunk) < len(codecs.BOM_UTF16) and not is_final:
+            if len(chunk) < _DETECTION_BYTES and not is_final:
                 return ""
-            is_wide = chunk.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-            encoding, errors = ("utf-16", "surrogatepass") if is_wide else ("utf-8", "surrogateescape")
+            encoding = json.detect_encoding(chunk)
+            errors = "surrogateescape" if encoding.startswith("utf-8") else "surrogatepass"
             self._decoder = codecs.getincrementaldecoder(encoding)(errors)
         try:
             return self._decoder.decode(chunk, is_final)

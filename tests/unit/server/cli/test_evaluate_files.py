@@ -161,7 +161,7 @@ def test_environment_variables_are_parsed_like_values_in_the_file(evaluated) -> 
 
 
 @pytest.mark.spec("O130")
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
 def test_files_with_byte_order_mark_and_crlf_are_read(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "stan.conf"
     path.write_bytes('streaming {\r\n  id: "größe"\r\n}\r\nport: 4333'.encode(encoding))

@@ -40,13 +40,20 @@ def test_bare_and_decorated_seeds_are_read(path: Path, layout: str) -> None:
 
 
 @pytest.mark.spec("O160", "O162")
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
 def test_files_with_a_bom_or_in_utf16_are_read(path: Path, encoding: str) -> None:
     key, content = user_key(), Operator().credentials("bob")
     path.write_bytes(f"{key.seed}\r\n".encode(encoding))
     assert KeyFile(str(path), SEED_KEY).read().seed.decode() == key.seed
     path.write_bytes(content.encode(encoding))
     assert KeyFile(str(path), CREDENTIALS_KEY).read().jwt in content.split("\n")
+
+
+@pytest.mark.spec("O162")
+def test_comment_in_latin_1_is_ignored(path: Path) -> None:
+    key = user_key()
+    path.write_bytes(f"# café\n{key.seed}\n".encode("latin-1"))
+    assert KeyFile(str(path), SEED_KEY).read().public_key == key.public
 
 
 @pytest.mark.spec("O160")

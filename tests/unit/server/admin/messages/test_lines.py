@@ -20,10 +20,11 @@ def parsed(data, *after, step=1000):
 
 @pytest.mark.spec("O997")
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_listing_is_read_back_whatever_its_encoding_and_chunks(encoding, capsys):
+@pytest.mark.parametrize("mark", ["\ufeff", ""])
+def test_listing_is_read_back_whatever_its_encoding_and_chunks(encoding, mark, capsys):
     payloads = [b"", bytes(range(256)), "é\u2028\r\n\0😀\U000e0001".encode(), b"]"]
     show_each(document(MsgProto(sequence=9, data=data, reply="r")) for data in payloads)
-    text = "\ufeff" + capsys.readouterr().out.replace("\n", "\r\n")
+    text = mark + capsys.readouterr().out.replace("\n", "\r\n")
     for step in (1, 1000):
         found = list(parsed(text.encode(encoding), step=step))
         assert found == [((line, 9), data, "r") for line, data in enumerate(payloads, 2)]
