@@ -1,14 +1,14 @@
 """Writes JSON, timestamps and durations in the formats of the original's endpoints (O306, O309, O320). Pure.
 
-Go's encoder indents by two spaces, puts one field on each line, and makes strings safe for HTML. Objects are formatted
-by hand because Python's indenting encoder is slow and needs the whole document in advance.
+Go's encoder indents by two spaces, puts one field on each line, and makes strings safe for HTML. A long document must
+not be encoded in one step (O311), so it is assembled from parts. `pad` is the indentation of a part's first line.
 """
 
-import json
-import re
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final
+
+from pydantic_core import to_json
 
 from server.config.units import SECOND_NS
 
@@ -17,42 +17,42 @@ from .response import Fragment, Fragments
 INDENT: Final = "  "
 
 FIELD_US: Final = 0.5
-"""The CPU time of writing a field whose value is already encoded, in microseconds."""
+"""The CPU time of writing a field, in microseconds."""
 
-Field = tuple[str, str]
-"""A key and its JSON-encoded value."""
+Fields = dict[str, object]
+"""The fields of a JSON object, in the order in which they are written."""
 
-_encode: Final = json.JSONEncoder(ensure_ascii=False).encode
-_UNSAFE: Final = re.compile("[<>&\u2028\u2029]")
+_HTML_ESCAPES: Final = tuple((char, f"\\u{ord(char):04x}") for char in "<>&\u2028\u2029")
 
 _MINUTE: Final = timedelta(minutes=1)
 
 
-def string(text: str) -> str:
-    """Encode `text` as a JSON string. Characters that could end a script in HTML are escaped, as in Go (O324)."""
-    return _UNSAFE.sub(_escape, _encode(text))
+def encode(value: object, pad: str = "") -> str:
+    """Encode `value` as JSON. Characters that could end a script in HTML are escaped, as in Go (O324)."""
+    text = to_json(value, indent=len(INDENT)).decode()
+    for char, escape in _HTML_ESCAPES:
+        if char in text:
+            text = text.replace(char, escape)
+    return text.replace("\n", "\n" + pad) if pad else text
 
 
-def boolean(*, value: bool) -> str:
-    return "true" if value else "false"
+def open_object(fields: Fields, pad: str) -> str:
+    """Return an object with at least one field and no closing brace."""
+    return encode(fields, pad).removesuffix(close_object(pad))
 
 
-def open_object(fields: Iterable[Field], pad: str) -> str:
-    """Return an object with at least one field and no closing brace. `pad` is the indentation of its first line."""
-    return "{\n" + more_fields(fields, pad)[2:]
+def more_fields(fields: Fields, pad: str) -> str:
+    """Return one or more additional fields for an object that `open_object` started."""
+    return "," + open_object(fields, pad).removeprefix("{")
 
 
-def more_fields(fields: Iterable[Field], pad: str) -> str:
-    """Return additional fields, each preceded by a comma, for an object that `open_object` started."""
-    return "".join(f',\n{pad}{INDENT}"{key}": {value}' for key, value in fields)
+def next_key(key: str, pad: str) -> str:
+    """Return the key of an additional field, whose value follows in other fragments."""
+    return f",\n{pad}{INDENT}{encode(key)}: "
 
 
 def close_object(pad: str) -> str:
     return f"\n{pad}}}"
-
-
-def closed_object(fields: Iterable[Field], pad: str) -> str:
-    return open_object(fields, pad) + close_object(pad)
 
 
 def array(items: Iterable[Iterable[Fragment]], pad: str) -> Fragments:
@@ -64,10 +64,6 @@ def array(items: Iterable[Iterable[Fragment]], pad: str) -> Fragments:
         yield from item
         separator, end = f",\n{pad}{INDENT}", f"\n{pad}]"
     yield Fragment(end, 0)
-
-
-def _escape(match: re.Match[str]) -> str:
-    return f"\\u{ord(match[0]):04x}"
 
 
 def rfc3339(time_ns: int, zone: tzinfo | None) -> str:

@@ -7,17 +7,7 @@ appears, with its last values.
 from datetime import tzinfo
 from typing import Final
 
-from server.monitoring.json_text import (
-    FIELD_US,
-    INDENT,
-    Field,
-    array,
-    close_object,
-    closed_object,
-    more_fields,
-    open_object,
-    string,
-)
+from server.monitoring.json_text import FIELD_US, INDENT, Fields, array, close_object, encode, next_key, open_object
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from server.monitoring.status.activities import UNCHECKED, Activities
@@ -36,16 +26,16 @@ def channel_list_fragments(
 ) -> Fragments:
     """Generate the channel list (O330): the field `names`, or `channels` with `subs=1`, or neither if it is empty."""
     names = paginate(sorted(state.channels), query)
-    fields = [*identity(source, zone), *paging(query, count=len(names), total=len(state.channels))]
+    fields = identity(source, zone) | paging(query, count=len(names), total=len(state.channels))
     channels = [state.channels[name] for name in names] if query.has_subs else []
     yield Fragment(open_object(fields, ""), len(state.channels) * SORT_US)
     if channels:
-        yield Fragment(more_fields([("channels", "")], ""), 0)
+        yield Fragment(next_key("channels", ""), 0)
         objects = (channel_fragments(source, state, channel, query, activities, pad=INDENT * 2) for channel in channels)
         yield from array(objects, INDENT)
     elif names:
-        yield Fragment(more_fields([("names", "")], ""), 0)
-        yield from array(([Fragment(string(name), FIELD_US)] for name in names), INDENT)
+        yield Fragment(next_key("names", ""), 0)
+        yield from array(([Fragment(encode(name), FIELD_US)] for name in names), INDENT)
     yield Fragment(close_object(""), 0)
 
 
@@ -61,25 +51,25 @@ def channel_fragments(
     """Generate the JSON object of one channel, with its subscriptions if they are requested and it has any (O332)."""
     if not query.has_subs:
         number = len(channel.subscription_ids) + channel.offline_groups
-        yield Fragment(closed_object(_fields(channel, number), pad), CHANNEL_US)
+        yield Fragment(encode(_fields(channel, number), pad), CHANNEL_US)
         return
     now_ns = source.now_ns() if query.has_progress else None
     writer = SubscriptionWriter(pad + INDENT * 2, source, progress_at_ns=now_ns, activities=activities)
     entries = yield from writer.look_up_channel(state, channel)
     yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
     if entries:
-        yield Fragment(more_fields([("subscriptions", "")], pad), FIELD_US)
+        yield Fragment(next_key("subscriptions", pad), FIELD_US)
         yield from array(([writer.fragment(entry)] for entry in entries), pad + INDENT)
     yield Fragment(close_object(pad), 0)
 
 
-def _fields(channel: Channel, subs_count: int) -> list[Field]:
+def _fields(channel: Channel, subs_count: int) -> Fields:
     is_new = not channel.last_seq
-    return [
-        ("name", string(channel.name)),
-        ("msgs", str(channel.count)),
-        ("bytes", str(channel.counted_bytes)),
-        ("first_seq", str(0 if is_new else channel.first_seq)),  # 0 if it never had a message (O333)
-        ("last_seq", str(channel.last_seq)),
-        ("subs_count", str(subs_count)),
-    ]
+    return {
+        "name": channel.name,
+        "msgs": channel.count,
+        "bytes": channel.counted_bytes,
+        "first_seq": 0 if is_new else channel.first_seq,  # 0 if it never had a message (O333)
+        "last_seq": channel.last_seq,
+        "subs_count": subs_count,
+    }

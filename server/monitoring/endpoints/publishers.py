@@ -8,7 +8,7 @@ from typing import Final
 
 from server.broker.publish_rates import PublishRates, PublishReading, Rate
 from server.config.units import SECOND_NS
-from server.monitoring.json_text import Field, rfc3339, string
+from server.monitoring.json_text import Fields, rfc3339
 from server.monitoring.response import Fragment
 from store.machine.state import State
 
@@ -62,14 +62,14 @@ def rank(state: State, rates: PublishRates, query: Query) -> Generator[Fragment,
     return Ranking(page, len(seen), (closed_msgs, closed_bytes))
 
 
-def rate_fields(rate: Rate, prefix: str = "") -> list[Field]:
-    return [(f"{prefix}msgs_per_s", f"{rate[0]:.2f}"), (f"{prefix}bytes_per_s", f"{rate[1]:.2f}")]
+def rate_fields(rate: Rate, prefix: str = "") -> Fields:
+    return {f"{prefix}msgs_per_s": round(float(rate[0]), 2), f"{prefix}bytes_per_s": round(float(rate[1]), 2)}
 
 
-def reading_fields(reading: PublishReading) -> list[Field]:
+def reading_fields(reading: PublishReading) -> Fields:
     fields = rate_fields(reading.rate)
-    fields += [("total_msgs", str(reading.total_msgs)), ("total_bytes", str(reading.total_bytes))]
+    fields |= {"total_msgs": reading.total_msgs, "total_bytes": reading.total_bytes}
     if reading.first_publish_ns is not None:
         whole_seconds_ns = reading.first_publish_ns // SECOND_NS * SECOND_NS
-        fields.append(("totals_since", string(rfc3339(whole_seconds_ns, UTC))))
+        fields["totals_since"] = rfc3339(whole_seconds_ns, UTC)
     return fields

@@ -1,22 +1,11 @@
 """The endpoint `/streaming/serverz`: the server's identity, state and totals (O317-O322). Pure."""
 
 import platform
-from collections.abc import Iterator
 from datetime import tzinfo
 from typing import Final
 
 from server.monitoring.counts import totals
-from server.monitoring.json_text import (
-    FIELD_US,
-    INDENT,
-    Field,
-    close_object,
-    more_fields,
-    open_object,
-    rfc3339,
-    string,
-    uptime,
-)
+from server.monitoring.json_text import FIELD_US, Fields, close_object, more_fields, open_object, rfc3339, uptime
 from server.monitoring.node_status import ServerState
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
@@ -39,44 +28,39 @@ def server_fragments(
     # Summing can take several time slices. The other counts are read right after it, so that they match the sums.
     sums = yield from totals(state)
     traffic = source.traffic()
-    fields = [
-        ("clients", len(state.clients)),
-        ("subscriptions", len(state.subscriptions) + sums.offline_groups),
-        ("channels", len(state.channels)),
-        ("total_msgs", sums.msgs),
-        ("total_bytes", sums.counted_bytes),
-        ("in_msgs", traffic.in_msgs),
-        ("in_bytes", traffic.in_bytes),
-        ("out_msgs", traffic.out_msgs),
-        ("out_bytes", traffic.out_bytes),
-        *((key, number) for key, number in zip(("open_fds", "max_fds"), descriptors, strict=True) if number),
-    ]
-    texts = [(key, str(number)) for key, number in fields]
-    for key, names in (("unowned_channels", state.unowned()), ("stale_channels", sorted(state.stale))):
-        if names:
-            items = ",".join(f"\n{INDENT * 2}{string(name)}" for name in names)
-            texts.append((key, f"[{items}\n{INDENT}]"))
-    if state.arriving:
-        donors = sorted(state.arriving.items())
-        items = ",".join(f"\n{INDENT * 2}{string(name)}: {string(donor)}" for name, donor in donors)
-        texts.append(("arriving_channels", f"{{{items}\n{INDENT}}}"))
-    yield Fragment(more_fields(texts, "") + close_object(""), _FIELDS * FIELD_US)
+    fields: Fields = {
+        "clients": len(state.clients),
+        "subscriptions": len(state.subscriptions) + sums.offline_groups,
+        "channels": len(state.channels),
+        "total_msgs": sums.msgs,
+        "total_bytes": sums.counted_bytes,
+        "in_msgs": traffic.in_msgs,
+        "in_bytes": traffic.in_bytes,
+        "out_msgs": traffic.out_msgs,
+        "out_bytes": traffic.out_bytes,
+    }
+    open_fds, max_fds = descriptors
+    optional = {
+        "open_fds": open_fds,
+        "max_fds": max_fds,
+        "unowned_channels": state.unowned(),
+        "stale_channels": sorted(state.stale),
+        "arriving_channels": dict(sorted(state.arriving.items())),
+    }
+    fields |= {key: value for key, value in optional.items() if value}
+    yield Fragment(more_fields(fields, "") + close_object(""), _FIELDS * FIELD_US)
 
 
-def _process(source: MonitoringSource, zone: tzinfo | None) -> Iterator[Field]:
+def _process(source: MonitoringSource, zone: tzinfo | None) -> Fields:
     server, now_ns = source.status(), source.now_ns()
-    if server.state is ServerState.FT_STANDBY:
-        yield "cluster_id", string("")
-    else:
-        yield from cluster(source.options())
-    yield "server_id", string(server.server_id)
-    yield "version", string(VERSION)
-    yield "go", string(RUNTIME)
-    yield "state", string(server.state)
+    fields: Fields = {"cluster_id": ""} if server.state is ServerState.FT_STANDBY else cluster(source.options())
+    fields |= {"server_id": server.server_id, "version": VERSION, "go": RUNTIME, "state": server.state}
     if server.role:
-        yield "role", string(server.role)
+        fields["role"] = server.role
     if server.node_id:
-        yield "node_id", string(server.node_id)
-    yield "now", string(rfc3339(now_ns, zone))
-    yield "start_time", string(rfc3339(server.started_ns, zone))
-    yield "uptime", string(uptime(now_ns - server.started_ns))
+        fields["node_id"] = server.node_id
+    return fields | {
+        "now": rfc3339(now_ns, zone),
+        "start_time": rfc3339(server.started_ns, zone),
+        "uptime": uptime(now_ns - server.started_ns),
+    }

@@ -1,6 +1,5 @@
 """The endpoint `/streaming/storez`: the store's type, limits and totals (O323, O324). Pure."""
 
-from collections.abc import Iterator
 from datetime import tzinfo
 from typing import Final
 
@@ -11,12 +10,12 @@ from server.monitoring.counts import totals
 from server.monitoring.json_text import (
     FIELD_US,
     INDENT,
-    Field,
+    Fields,
     close_object,
-    closed_object,
+    encode,
     more_fields,
+    next_key,
     open_object,
-    string,
 )
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
@@ -33,11 +32,11 @@ ENTRY_US: Final = 12
 
 def store_fragments(source: MonitoringSource, state: State, zone: tzinfo | None) -> Fragments:
     options = source.options()
-    fields = [*identity(source, zone), ("type", string(_store_type(options)))]
+    fields = identity(source, zone) | {"type": _store_type(options)}
     yield Fragment(open_object(fields, ""), len(fields) * FIELD_US)
     yield from _limits(options.limits)
     sums = yield from totals(state)
-    fields = [("total_msgs", str(sums.msgs)), ("total_bytes", str(sums.counted_bytes))]
+    fields = {"total_msgs": sums.msgs, "total_bytes": sums.counted_bytes}
     yield Fragment(more_fields(fields, "") + close_object(""), FIELD_US)
 
 
@@ -48,8 +47,8 @@ def _store_type(options: Options) -> str:
 def _limits(limits: StoreLimits) -> Fragments:
     """Generate the JSON for the store's limits in the original's field order, with configured channels by name."""
     rules = limits.rules()
-    opened = open_object([("max_channels", str(limits.max_channels)), *_limit_fields(rules.global_limits)], INDENT)
-    yield Fragment(more_fields([("limits", opened)], ""), len(limits.channels) * RULE_US)
+    opened = open_object({"max_channels": limits.max_channels, **_limit_fields(rules.global_limits)}, INDENT)
+    yield Fragment(next_key("limits", "") + opened, len(limits.channels) * RULE_US)
     if limits.channels:
         yield from _entries(sorted(limits.channels), rules)
     yield Fragment(close_object(INDENT), 0)
@@ -57,29 +56,24 @@ def _limits(limits: StoreLimits) -> Fragments:
 
 def _entries(names: list[str], rules: LimitRules) -> Fragments:
     pad = INDENT * 3
-    separator = f',\n{INDENT * 2}"channels": {{\n'
+    separator = next_key("channels", INDENT) + "{\n"
     for name in names:
-        entry = closed_object(_limit_fields(rules.limits_of_entry(name)), pad)
-        yield Fragment(f"{separator}{pad}{string(name)}: {entry}", ENTRY_US)
+        entry = encode(_limit_fields(rules.limits_of_entry(name)), pad)
+        yield Fragment(f"{separator}{pad}{encode(name)}: {entry}", ENTRY_US)
         separator = ",\n"
     yield Fragment(close_object(INDENT * 2), 0)
 
 
-def _limit_fields(limits: EffectiveLimits) -> Iterator[Field]:
-    yield "max_msgs", str(limits.max_msgs)
-    yield "max_bytes", str(limits.max_bytes)
-    yield "max_age", str(limits.max_age_ns)
-    yield "max_subscriptions", str(limits.max_subs)
-    yield "max_inactivity", str(limits.max_inactivity_ns)
+def _limit_fields(limits: EffectiveLimits) -> Fields:
+    fields: Fields = {
+        "max_msgs": limits.max_msgs,
+        "max_bytes": limits.max_bytes,
+        "max_age": limits.max_age_ns,
+        "max_subscriptions": limits.max_subs,
+        "max_inactivity": limits.max_inactivity_ns,
+    }
     # The original lacks these fields, so they are omitted where they are off (O892).
     for setting in ADDED_SETTINGS:
         if value := getattr(limits, setting.field):
-            yield setting.key, _json(value)
-
-
-def _json(value: int | str | tuple[int | str, ...]) -> str:
-    if isinstance(value, tuple):
-        return f"[{', '.join(map(_json, value))}]"
-    if isinstance(value, str):
-        return string(value)
-    return str(value).lower()  # a number or a boolean
+            fields[setting.key] = value
+    return fields

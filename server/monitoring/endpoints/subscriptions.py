@@ -4,14 +4,13 @@ All values except the counts of lost (O342), dead-lettered and dropped (O351) me
 are replicated, so every node reports the same.
 """
 
-import json
 from collections.abc import Generator, Iterable, Mapping
 from itertools import chain, islice
 from typing import Final
 
 from server.monitoring.consumers import active_slot, id_of, no_progress_s, promise_in_force, retry_in_s, unsettled
 from server.monitoring.counts import lost_count
-from server.monitoring.json_text import INDENT, boolean, string
+from server.monitoring.json_text import Fields, encode
 from server.monitoring.response import Fragment
 from server.monitoring.source import NO_DISPATCHERS, MonitoringSource
 from server.monitoring.status.activities import UNCHECKED, Activities
@@ -61,9 +60,7 @@ class SubscriptionWriter:
         self._progress_at_ns = progress_at_ns
         self._activities = activities
         self._format_us = FORMAT_US if progress_at_ns is None else FORMAT_US + PROGRESS_US
-        self._next = f",\n{pad}{INDENT}"
-        self._open = f"{{\n{pad}{INDENT}"
-        self._close = f"\n{pad}}}"
+        self._pad = pad
         self._groups: dict[int, QueueGroup] = {}
         """The queue groups to which the listed subscriptions belong, by ID. They stay here even if they are deleted."""
         self._pending: dict[int, Mapping[int, int]] = {}
@@ -149,21 +146,22 @@ class SubscriptionWriter:
         )
         return Fragment(text, len(entry.acked) * RANGE_US + self._format_us)
 
-    def _loss_fields(self, owner: Entry) -> str:
+    def _loss_fields(self, owner: Entry) -> Fields:
         """Return JSON fields for `owner`'s lost messages and, unless 0, the values that only the leader has."""
-        text = f'{self._next}"lost_count": {lost_count(owner, self._channels.get(owner.channel_id), self._dispatchers)}'
+        channel = self._channels.get(owner.channel_id)
+        fields: Fields = {"lost_count": lost_count(owner, channel, self._dispatchers)}
         if counts := self._given_up.get(id_of(owner)):
             totals = (("dead_letter_count", counts.dead_letters.total), ("dropped_count", counts.dropped.total))
-            text += "".join(f'{self._next}"{key}": {total}' for key, total in totals if total)
+            fields |= {key: total for key, total in totals if total}
         if (now_ns := self._progress_at_ns) is not None:
             dispatcher = self._dispatchers.get(id_of(owner))
             retry_s = retry_in_s(promise_in_force(owner, dispatcher, unsettled(owner).start, now_ns), now_ns)
             times = (("no_progress_s", no_progress_s(dispatcher)), ("retry_in_s", retry_s))
-            text += "".join(f'{self._next}"{key}": {seconds}' for key, seconds in times if seconds)
-            if (channel := self._channels.get(owner.channel_id)) is not None:
-                for key, value in self._activities.of(owner, channel)._asdict().items():
-                    text += "" if value is None else f'{self._next}"{key}": {json.dumps(value)}'
-        return text
+            fields |= {key: seconds for key, seconds in times if seconds}
+            if channel is not None:
+                activity = self._activities.of(owner, channel)._asdict()
+                fields |= {key: value for key, value in activity.items() if value is not None}
+        return fields
 
     def _pending_by_slot(self, group: QueueGroup) -> tuple[Mapping[int, int], float]:
         """Return each queue member's number of pending messages by slot, and the CPU time spent, in microseconds."""
@@ -184,26 +182,27 @@ class SubscriptionWriter:
         is_offline: bool,
         last_sent: int,
         pending_count: int,
-        losses: str,
+        losses: Fields,
         is_active: bool | None = None,
     ) -> str:
-        separator = self._next
-        is_stalled = is_active is not False and pending_count >= subscriber.max_in_flight > 0
-        role = "" if is_active is None else f'{separator}"is_active": {boolean(value=is_active)}'
-        return (
-            f'{self._open}"client_id": {string(subscriber.client_id)}'
-            f'{separator}"inbox": {string(subscriber.inbox)}'
-            f'{separator}"ack_inbox": {string(subscriber.ack_inbox)}'
-            f"{self._optional_field('durable_name', durable_name)}{self._optional_field('queue_name', queue_name)}"
-            f'{separator}"is_durable": {boolean(value=is_durable)}'
-            f'{separator}"is_offline": {boolean(value=is_offline)}'
-            f'{separator}"max_inflight": {subscriber.max_in_flight}'
-            f'{separator}"ack_wait": {subscriber.ack_wait_s}'
-            f'{separator}"last_sent": {last_sent}'
-            f'{separator}"pending_count": {pending_count}'
-            f'{separator}"is_stalled": {boolean(value=is_stalled)}'
-            f"{role}{losses}{self._close}"
-        )
-
-    def _optional_field(self, key: str, name: str) -> str:
-        return f'{self._next}"{key}": {string(name)}' if name else ""
+        fields: Fields = {
+            "client_id": subscriber.client_id,
+            "inbox": subscriber.inbox,
+            "ack_inbox": subscriber.ack_inbox,
+        }
+        if durable_name:
+            fields["durable_name"] = durable_name
+        if queue_name:
+            fields["queue_name"] = queue_name
+        fields |= {
+            "is_durable": is_durable,
+            "is_offline": is_offline,
+            "max_inflight": subscriber.max_in_flight,
+            "ack_wait": subscriber.ack_wait_s,
+            "last_sent": last_sent,
+            "pending_count": pending_count,
+            "is_stalled": is_active is not False and pending_count >= subscriber.max_in_flight > 0,
+        }
+        if is_active is not None:
+            fields["is_active"] = is_active
+        return encode(fields | losses, self._pad)

@@ -8,17 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from server.monitoring.json_text import (
-    array,
-    boolean,
-    close_object,
-    closed_object,
-    more_fields,
-    open_object,
-    rfc3339,
-    string,
-    uptime,
-)
+from server.monitoring.json_text import array, close_object, encode, more_fields, next_key, open_object, rfc3339, uptime
 from server.monitoring.response import Fragment
 
 SECOND_NS = 10**9
@@ -42,25 +32,34 @@ EAST = timezone(timedelta(hours=2))
     ],
 )
 def test_strings_are_escaped_as_in_go(text, expected):
-    assert string(text) == expected
+    assert encode(text) == expected
 
 
 @given(st.text())
 def test_escaped_strings_round_trip(text):
-    assert json.loads(string(text)) == text
+    assert json.loads(encode(text)) == text
 
 
-def test_booleans_are_json_literals():
-    assert (boolean(value=True), boolean(value=False)) == ("true", "false")
+@pytest.mark.parametrize(
+    ("value", "expected"), [(True, "true"), (2**64, "18446744073709551616"), (-1, "-1"), (0.1, "0.1"), (50.0, "50.0")]
+)
+def test_numbers_and_booleans_are_exact(value, expected):
+    assert encode(value) == expected
+
+
+@pytest.mark.spec("O324")
+def test_keys_are_escaped_and_newlines_in_strings_are_not_indented():
+    assert encode({"a.>": "x\ny"}, "  ") == '{\n    "a.\\u003e": "x\\ny"\n  }'
 
 
 @pytest.mark.spec("O306")
 @pytest.mark.parametrize("pad", ["", "    "])
 def test_objects_have_a_field_on_each_line(pad):
-    fields = [("a", "1"), ("b", '"x"'), ("c", "[]")]
-    expected = json.dumps({"a": 1, "b": "x", "c": []}, indent=2).replace("\n", "\n" + pad)
-    assert closed_object(fields, pad) == expected
-    assert open_object(fields[:1], pad) + more_fields(fields[1:], pad) + close_object(pad) == expected
+    fields = {"a": 1, "b": {"x": [1, 2]}, "c": []}
+    expected = json.dumps(fields, indent=2).replace("\n", "\n" + pad)
+    assert encode(fields, pad) == expected
+    parts = (open_object({"a": 1}, pad), more_fields({"b": fields["b"]}, pad), next_key("c", pad), "[]")
+    assert "".join(parts) + close_object(pad) == expected
 
 
 @pytest.mark.spec("O306")

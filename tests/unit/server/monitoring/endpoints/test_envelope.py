@@ -32,23 +32,23 @@ def test_offset_and_limit_select_part_of_a_list(query, expected):
 @pytest.mark.spec("O325", "O327")
 @pytest.mark.parametrize(
     ("query", "offset", "limit"),
-    [("", "0", "1024"), ("offset=99&limit=3", "99", "3"), ("offset=-1&limit=x", "0", "1024")],
+    [("", 0, 1024), ("offset=99&limit=3", 99, 3), ("offset=-1&limit=x", 0, 1024)],
 )
 def test_effective_offset_and_limit_are_echoed(query, offset, limit):
-    assert paging(read_query(query), count=0, total=5) == [
+    assert list(paging(read_query(query), count=0, total=5).items()) == [
         ("offset", offset),
         ("limit", limit),
-        ("count", "0"),
-        ("total", "5"),
+        ("count", 0),
+        ("total", 5),
     ]
 
 
 @pytest.mark.spec("O325")
 def test_identity_has_cluster_id_server_id_and_time():
-    assert identity(source_of(None), ZONE) == [
-        ("cluster_id", '"orders"'),
-        ("server_id", '"k3Jd81Lw0ZQpVx7RtYb2Nc"'),
-        ("now", '"2031-03-28T10:20:30.5+02:00"'),
+    assert list(identity(source_of(None), ZONE).items()) == [
+        ("cluster_id", "orders"),
+        ("server_id", "k3Jd81Lw0ZQpVx7RtYb2Nc"),
+        ("now", "2031-03-28T10:20:30.5+02:00"),
     ]
 
 
@@ -56,4 +56,4 @@ def test_identity_has_cluster_id_server_id_and_time():
 def test_identity_includes_the_cluster_group_if_configured():
     source = source_of(None)
     source.current = GROUPED
-    assert identity(source, ZONE)[:2] == [("cluster_id", '"orders"'), ("cluster_group", '"eu"')]
+    assert list(identity(source, ZONE).items())[:2] == [("cluster_id", "orders"), ("cluster_group", "eu")]
