@@ -1,6 +1,7 @@
 """Reads the validity period of a certificate or a JWT, and decides when its end deserves a warning (O1102). Pure.
 
-Nothing is verified here. The `cryptography` package would load a second OpenSSL into the process for two dates.
+Nothing is verified here. `cryptography.x509` cannot replace this parser, because it rejects certificates that OpenSSL
+accepts: `TRUSTED CERTIFICATE` blocks, and those that deviate from DER or RFC 5280. Their expiry must be known too.
 """
 
 import binascii

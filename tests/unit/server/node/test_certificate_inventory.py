@@ -46,6 +46,25 @@ def test_dates_are_read_in_both_encodings_and_truncation_raises_nothing(year):
 
 
 @pytest.mark.spec("O1102")
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    "alter",
+    [
+        pytest.param(lambda der: der[:15] + b"\x85" + der[16:], id="negative serial number"),
+        pytest.param(lambda der: der.replace(b"\x01\x01\xff", b"\x01\x01\x00"), id="explicit critical=FALSE"),
+        pytest.param(lambda der: der.replace(b"\x0c\x03a_b", b"\x13\x03a_b"), id="underscore in a PrintableString"),
+        pytest.param(lambda der: der + bytes.fromhex("300c300a06082b06010505070301"), id="trust settings"),
+    ],
+)
+def test_dates_are_read_from_certificates_that_strict_parsers_reject(alter):
+    start = datetime(2020, 1, 1, tzinfo=UTC)
+    end = datetime(2040, 1, 1, tzinfo=UTC)
+    issued = trustme.CA().issue_cert("localhost", organization_name="a_b", not_before=start, not_after=end)
+    der = ssl.PEM_cert_to_DER_cert(issued.cert_chain_pems[0].bytes().decode())
+    assert of_certificate(base64.b64encode(alter(der))) == (start.timestamp(), end.timestamp())
+
+
+@pytest.mark.spec("O1102")
 @pytest.mark.parametrize(("life_s", "notice_s"), [(3600, 600), (90 * DAY_S, 14 * DAY_S), (3650 * DAY_S, 14 * DAY_S)])
 def test_warning_begins_well_after_the_usual_renewal(life_s, notice_s):
     files = [FileInUse(use, CERTIFICATE, "tls.crt", [Validity(0, life_s)]) for use in ("clients", "routes")]
