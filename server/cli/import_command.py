@@ -18,7 +18,7 @@ from server.admin.terminal.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
 from server.cli.printing import fail, print_output, print_warning
 from server.config.encryption import KEY_VARIABLE
-from server.config.files import read_secret
+from server.config.files import invisible_characters_warning, read_secret
 from server.config.pasted_text import check_path
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
 from server.config.units import quote
@@ -247,12 +247,8 @@ def read_key(file: Path | None) -> bytes:
 
     secret, _ = read_secret(str(file), "key file", "--key-file")
     key = secret.get_secret_value()
-    if key.startswith("\ufeff") or key[-1].isspace():
-        # They are not removed, because data may have been encrypted with them.
-        print_warning(
-            f"key file {quote(str(file))} has a byte order mark, or a trailing carriage return, space or empty line. "
-            "These count as part of the key: remove them unless the server's key has them too"
-        )
+    if warning := invisible_characters_warning(f"key file {quote(str(file))}", key):
+        print_warning(warning)
     return key.encode()
 
 

@@ -104,12 +104,22 @@ def read_secret(
     warnings = []
     if mode & (stat.S_IRGRP | stat.S_IROTH):
         warnings.append(f"{name} is readable by other users")
-    if secret.startswith("\ufeff") or secret.endswith("\r"):
-        warnings.append(
-            f"{name} has a byte order mark or a trailing carriage return, as added by"
-            " Windows editors: these are part of the secret and must be the same on all nodes"
-        )
+    if warning := invisible_characters_warning(name, secret):
+        warnings.append(warning)
     return SecretStr(secret), tuple(warnings)
+
+
+def invisible_characters_warning(name: str, secret: str) -> str:
+    """Return a warning if an editor seems to have added characters to the secret in the file `name`, or else "".
+
+    They are not removed, because other nodes may use them, and data may have been encrypted with them.
+    """
+    if not secret.startswith("\ufeff") and not secret[-1].isspace():
+        return ""
+    return (
+        f"{name} has a byte order mark, or a trailing carriage return, space or empty line. "
+        "These count as part of the secret: remove them only if its other copies lack them"
+    )
 
 
 def _parse(path: str, option: str, environ: Mapping[str, str], warnings: list[str]) -> ParsedFile:

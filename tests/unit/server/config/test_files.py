@@ -41,11 +41,12 @@ def refusal(path: str) -> OptionError:
 def test_secret_is_the_file_content_without_one_trailing_newline(path: Path, content: bytes, secret: str) -> None:
     path.write_bytes(content)
     read, warnings = read_secret(str(path))
-    assert (read.get_secret_value(), warnings) == (secret, ())
+    assert read.get_secret_value() == secret
+    assert bool(warnings) == (secret != secret.rstrip())
 
 
-@pytest.mark.parametrize("content", [b"hidden\r\n", b"\xef\xbb\xbfhidden"])
-def test_byte_order_mark_or_carriage_return_in_a_secret_causes_a_warning(path: Path, content: bytes) -> None:
+@pytest.mark.parametrize("content", [b"hidden\r\n", b"hidden \n", b"hidden\n\n", b"\xef\xbb\xbfhidden"])
+def test_byte_order_mark_or_trailing_whitespace_in_a_secret_causes_a_warning(path: Path, content: bytes) -> None:
     """These invisible characters become part of the cluster secret.
 
     The node's secret would then differ from that of nodes whose files lack them.
@@ -53,7 +54,7 @@ def test_byte_order_mark_or_carriage_return_in_a_secret_causes_a_warning(path: P
     path.write_bytes(content)
     read, (warning,) = read_secret(str(path))
     assert read.get_secret_value() == content.removesuffix(b"\n").decode()
-    assert "has a byte order mark or a trailing carriage return" in warning
+    assert "has a byte order mark, or a trailing carriage return, space or empty line" in warning
     assert "hidden" not in warning
 
 
