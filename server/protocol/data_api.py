@@ -1,7 +1,7 @@
 """The wire format of the data API, through which administration tools read and change stored data. Pure.
 
-A request is a JSON object on the subject of its verb. The reply is `{"result": …}` or `{"error": "text"}`. The server
-and `stan-admin` share one model for each request and result, in `server/protocol/data_requests.py`.
+A request is a JSON object on the subject of its verb. The reply is `{"result": …}` or `{"error": "text", "code": …}`.
+The server and `stan-admin` share one model for each request and result, in `server/protocol/data_requests.py`.
 """
 
 import json
@@ -21,6 +21,7 @@ from pydantic import (
 )
 
 from server.errors import RequestError, ServerError
+from server.protocol.error_codes import CodedRequestError, ErrorCode
 
 PREFIX: Final = "_STAN.data"
 
@@ -58,13 +59,6 @@ class InvalidValueError(RequestError):
 
     def __str__(self) -> str:
         return self.wire_text
-
-
-class UnknownRequestError(ServerError):
-    """The server does not know a request, because it is older than the tool."""
-
-    PREFIX: Final = "unknown request "
-    """The start of the error text with which a server of any release answers a request that it does not know."""
 
 
 def allowed(description: str) -> WrapValidator:
@@ -175,7 +169,7 @@ class Request(BaseModel, Generic[Result]):
         for name, value in fields.items():
             if name not in names and cls.destroys_data():
                 text = f"unknown field {format_value(name)}, allowed: {', '.join(names)}"
-                raise RequestError(text, field=name, value=value)
+                raise CodedRequestError(ErrorCode.UNKNOWN_FIELD, text, field=name, value=value)
         # No type accepts the ellipsis, so a null or a missing field gets the same error as a value of the wrong type.
         checked = [name for name, field in cls.model_fields.items() if name in fields or field.is_required()]
         return cls.model_validate({name: ... if fields.get(name) is None else fields[name] for name in checked})

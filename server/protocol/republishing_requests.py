@@ -17,6 +17,8 @@ class Republished(Reply):
     """The first and last sequence, and the error, of each corrupted range that was skipped."""
     stopped: str = ""
     """The error that ended the request early."""
+    stopped_code: str = ""
+    """The `ErrorCode` of `stopped`."""
     uncertain: int = 0
     """If not 0, the messages from the sequence `next` to `uncertain - 1` may or may not have been republished."""
     outboxes: list[str] = Field(default_factory=list)

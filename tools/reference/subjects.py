@@ -10,6 +10,7 @@ from server.cluster.partitioning.lists import PREFIX
 from server.cluster.subjects import RaftSubjects, moves_subject, owners_subject
 from server.nats.reserved import PREFIXES
 from server.protocol.data_api import subject as data_subject
+from server.protocol.error_codes import ErrorCode
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
 from .markdown import block, check_described, code, head, table
@@ -75,6 +76,19 @@ cluster groups communicate on `{moves_subject(CLUSTER_ID, GROUP)}` and below, wh
 They exchange the owners of moved channels on `{owners_subject(CLUSTER_ID, "*")}`.
 """
 
+_ERROR_CODES: Final = {
+    ErrorCode.UNKNOWN_REQUEST: "The server does not know the subject's verb.",
+    ErrorCode.UNKNOWN_FIELD: "A request that destroys data has a field that the server does not know.",
+    ErrorCode.NO_CHANNEL: "The channel does not exist.",
+    ErrorCode.NOT_SERVED: "The channel belongs to another partition. This error is sent only through `local://`.",
+    ErrorCode.CHANNEL_DELETING: "The channel is being deleted, or moved to another cluster group.",
+    ErrorCode.NOT_LEADER: "The node is no longer the leader, and changed nothing. The request can be repeated.",
+    ErrorCode.OUTCOME_UNKNOWN: "The node lost its leadership, and the change may or may not have been committed.",
+    ErrorCode.REFUSED: "Any other error. Treat an unknown code like this one.",
+}
+
+_ERROR_ROWS: Final = "\n".join(f"| `{code}` | {_ERROR_CODES[code]} |" for code in ErrorCode)
+
 _DATA: Final = f"""\
 ## Data API subjects
 
@@ -82,6 +96,12 @@ With `--allow_data_requests`, the server (in a cluster, the leader) accepts requ
 [`stan-admin`](../operate/admin.md#change-stored-data) on `{data_subject(CLUSTER_ID, ">")}`.
 Requests under `{data_subject(CLUSTER_ID, "read")}` are read-only, and requests under
 `{data_subject(CLUSTER_ID, "change")}` modify stored data.
+
+An error reply has a text in `error`, and one of these values in `code`. Release 0.15.0 sends no code.
+
+| code | meaning |
+|---|---|
+{_ERROR_ROWS}
 """
 
 _CLIENT_SIDE: Final = f"""\

@@ -11,9 +11,7 @@ from server.admin.access.data_requests import DataLink
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_requests import ChannelInfo, DeleteChannelRequest, Deleted, ReadChannels
-
-UNKNOWN_FIELD: Final = 'unknown field "close_clients"'
-"""The start of the error with which a leader of release 0.15.0 refuses a deletion that has this field."""
+from server.protocol.error_codes import ErrorCode, RefusedError
 
 IN_USE: Final = "has online subscribers, which would not notice the deletion"
 
@@ -44,8 +42,8 @@ async def delete_unless_subscribed(
         request = DeleteChannelRequest(channel=channel.name, id=channel.id, last=last, close_clients=close_clients)
         try:
             return await data.request(request)
-        except ServerError as error:
-            if not str(error).startswith(UNKNOWN_FIELD):
+        except RefusedError as error:
+            if error.code != ErrorCode.UNKNOWN_FIELD:  # a leader of release 0.15.0 does not know `close_clients`
                 raise
     return await _delete_on_old_leader(data, channel, last)
 

@@ -22,6 +22,7 @@ from server.broker.requests.subscriptions import Subscriptions
 from server.errors import RequestError
 from server.protocol import responses
 from server.protocol.data_api import Requester, format_value
+from server.protocol.error_codes import CodedRequestError, ErrorCode
 from server.protocol.stan_pb2 import SubscriptionRequest
 from server.protocol.tokens import new_token
 from store.entries.operations import (
@@ -96,7 +97,8 @@ class Administration:
         """Return the channel called `name`, or raise RequestError if it does not exist."""
         channel = self._state.channels.get(name)
         if channel is None:
-            raise RequestError(f"there is no channel {format_value(name)}", field="channel", value=name)
+            text = f"there is no channel {format_value(name)}"
+            raise CodedRequestError(ErrorCode.NO_CHANNEL, text, field="channel", value=name)
         return channel
 
     def channel_to_change(self, name: str, channel_id: int) -> Channel | None:

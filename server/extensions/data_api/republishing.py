@@ -20,6 +20,7 @@ from server.extensions.port import BrokerPort, Committed, Handlers, Respond
 from server.protocol import names, responses
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.dead_letter import DeadLetter
+from server.protocol.error_codes import protocol_code
 from server.protocol.republishing_requests import (
     CheckRepublish,
     DeadLetterSettings,
@@ -382,6 +383,7 @@ class Republisher:
             last=self.last_seq,
             damage=self._damage,
             stopped=self._reason,
+            stopped_code=protocol_code(self._reason).value if self._reason else "",
             uncertain=self._uncertain,
             outboxes=outboxes,
             full=self._full,

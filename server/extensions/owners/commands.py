@@ -10,6 +10,7 @@ from server.extensions.owners.census import STATUS_ATTEMPTS
 from server.extensions.owners.owners_pb2 import Claim, Report
 from server.extensions.owners.service import Owners
 from server.extensions.port import Committed, Handlers, Respond, replying
+from server.extensions.refusals import refusal_of
 from server.protocol.data_api import InvalidValueError
 from server.protocol.group_requests import (
     AssignChannel,
@@ -42,7 +43,7 @@ def _begin_assignment(owners: Owners, request: PlanAssignment | AssignChannel, d
         try:
             done(await _assign(owners, name, is_planned=not isinstance(request, AssignChannel)))
         except RequestError as error:
-            done(Refusal(error.wire_text))
+            done(refusal_of(error))
         except (TimeoutError, NatsUnavailableError):
             done(Refusal("the leader of another cluster group does not respond, and may serve the channel: try again"))
 

@@ -108,7 +108,7 @@ def test_refused_operation_is_not_logged():
         leader.feed(me.end_bytes("unsub", "foo", durable.ack_inbox))
         send(leader, "change.messages.skip", channel="foo", consumer=durable.subscription_id, sequence=7, **ANN)
         apply_all(leader)
-        assert (answers(leader), notes) == ([{"error": "stan: invalid subscription"}], [])
+        assert (answers(leader), notes) == ([{"error": "stan: invalid subscription", "code": "refused"}], [])
 
 
 @pytest.mark.spec("O933")

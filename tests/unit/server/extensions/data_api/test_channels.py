@@ -288,7 +288,7 @@ def test_channel_and_subscriptions_stay_if_leadership_ends_before_the_deletion_i
     send(leader, "change.channels.delete", **named(leader))
     leader.lose(is_told_first=is_told_first)
     leader.loop.run()
-    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN, "code": "outcome_unknown"}]
     assert_ended(leader)
     leader.log.is_applying_at_once = True
     leader.regain()
@@ -305,7 +305,7 @@ def test_deletion_gets_not_leader_if_leadership_ends_while_subscriptions_are_sto
     send(leader, "change.channels.delete", runs=False, **named(leader), close_clients=True)
     leader.lose()
     leader.loop.run()
-    assert answers(leader) == [{"error": responses.NOT_LEADER}]
+    assert answers(leader) == [{"error": responses.NOT_LEADER, "code": "not_leader"}]
     assert_ended(leader)
     assert len(leader.store.state.subscriptions) == 20
 
@@ -371,7 +371,7 @@ def test_next_leader_can_finish_an_interrupted_purge(leader):
     assert 1 < reached < 56
     leader.lose()
     leader.loop.run()
-    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN, "code": "outcome_unknown"}]
     assert held(leader) == (reached, 60)
     leader.log.is_applying_at_once = True
     leader.regain()

@@ -92,7 +92,7 @@ def test_replay_stops_at_a_message_that_is_not_a_dead_letter(leader: Leader):
     bury(me, DeadLetter("a", 9))
     leader.take()
     answer = ask(leader, REPLAY, channel="dead")
-    assert answer == done(3, 4, 5) | {"stopped": "message 4: not a dead letter"}
+    assert answer == done(3, 4, 5) | {"stopped": "message 4: not a dead letter", "stopped_code": "refused"}
     assert [one[0] for one in stored(leader, "dead")] == [4, 5]
 
 

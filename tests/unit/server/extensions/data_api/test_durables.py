@@ -232,7 +232,7 @@ def test_change_is_atomic_when_leadership_ends(leader, kind, is_connected, verb,
     send(leader, f"change.durables.{verb}", **request, **({"to": "sequence", "value": 10} if verb == "reset" else {}))
     leader.lose(committed=committed)
     leader.loop.run()
-    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN, "code": "outcome_unknown"}]
     if verb == "reset" or not committed:
         assert picture(leader) == before
     leader.log.is_applying_at_once = True

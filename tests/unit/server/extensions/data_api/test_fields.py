@@ -81,7 +81,9 @@ def test_destructive_admin_requests_with_duplicate_fields_are_refused(leader):
     for verb in DESTROYING:
         for name in RELEASED[verb]:
             send_bytes(leader, verb, f'{json.dumps(RELEASED[verb])[:-1]}, "{name}": 77}}'.encode())
-            assert answers(leader) == [{"error": f'field "{name}" is given twice, allowed: each field once'}]
+            assert answers(leader) == [
+                {"error": f'field "{name}" is given twice, allowed: each field once', "code": "refused"}
+            ]
 
 
 @pytest.mark.spec("O671")

@@ -67,7 +67,7 @@ def test_retry_after_a_leader_change_resets_only_once(leader, kind, committed):
     leader.lose(committed=committed)
     leader.log.is_applying_at_once = True
     leader.regain()
-    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN, "code": "outcome_unknown"}]
     assert bool(leader.store.state.clients) != committed
     send(leader, RESET, **durable, next=2)
     assert ("reset in the meantime" in str(answers(leader))) == committed

@@ -114,7 +114,10 @@ def test_copy_stops_with_the_reason_wherever_a_publish_would_be_refused():
         leader.client().publish("foo")
         leader.take()
         answer = ask(leader, COPY, channel="foo", target="bar")
-        assert answer == done(0, 1, 1) | {"stopped": f"message 1: {responses.TOO_MANY_CHANNELS}"}
+        assert answer == done(0, 1, 1) | {
+            "stopped": f"message 1: {responses.TOO_MANY_CHANNELS}",
+            "stopped_code": "refused",
+        }
         assert "different cases" in ask(leader, COPY, channel="foo", target="FOO")["stopped"]
         leader.leadership.refuse_publishes(responses.LOW_DISK_SPACE)
         assert responses.LOW_DISK_SPACE in ask(leader, COPY, channel="foo", target="foo")["stopped"]
@@ -128,7 +131,7 @@ def test_copy_stops_at_a_message_that_the_longer_channel_name_makes_too_large(le
     leader.take()
     assert leader.channel("s").last_seq == 2
     answer = ask(leader, COPY, channel="s", target="t" * 200)
-    assert answer == done(1, 2, 2) | {"stopped": f"message 2: {responses.MAX_PAYLOAD}"}
+    assert answer == done(1, 2, 2) | {"stopped": f"message 2: {responses.MAX_PAYLOAD}", "stopped_code": "refused"}
 
 
 def test_damaged_messages_are_skipped_and_reported(leader: Leader):
@@ -152,6 +155,7 @@ def test_store_failure_while_skipping_damage_stops_the_copy_but_not_the_node(lea
     damage(leader, [2])
     answer = ask(leader, COPY, channel="foo", target="bar")
     assert "connection lost" in answer.pop("stopped")
+    assert answer.pop("stopped_code") == "refused"
     assert answer == done(1, 2, 5)
 
 
@@ -169,7 +173,10 @@ def test_reply_subject_that_is_not_utf8_stops_the_copy_but_not_the_node(leader: 
     leader.client("you").publish("foo")
     leader.take()
     answer = ask(leader, COPY, channel="foo", target="bar")
-    assert answer == done(5, 6, 7) | {"stopped": "message 6: its reply subject is not valid UTF-8"}
+    assert answer == done(5, 6, 7) | {
+        "stopped": "message 6: its reply subject is not valid UTF-8",
+        "stopped_code": "refused",
+    }
 
 
 def test_copies_in_flight_are_reported_as_uncertain_when_leadership_ends(leader: Leader):
@@ -177,7 +184,11 @@ def test_copies_in_flight_are_reported_as_uncertain_when_leadership_ends(leader:
     send(leader, COPY, channel="foo", target="bar")
     leader.lose()
     (answer,) = answers(leader)
-    assert answer["result"] == done(0, 1, 5) | {"stopped": responses.OUTCOME_UNKNOWN, "uncertain": 6}
+    assert answer["result"] == done(0, 1, 5) | {
+        "stopped": responses.OUTCOME_UNKNOWN,
+        "uncertain": 6,
+        "stopped_code": "outcome_unknown",
+    }
 
 
 def test_graceful_stop_interrupts_a_copy_and_reports_its_progress(leader: Leader, monkeypatch):

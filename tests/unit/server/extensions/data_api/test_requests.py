@@ -168,7 +168,7 @@ def test_repeated_removal_has_an_unknown_outcome_if_the_first_never_commits(stoc
     assert answers(stocked) == []
     stocked.lose()
     stocked.loop.run()
-    assert answers(stocked) == [{"error": responses.OUTCOME_UNKNOWN}] * 2
+    assert answers(stocked) == [{"error": responses.OUTCOME_UNKNOWN, "code": "outcome_unknown"}] * 2
 
 
 @pytest.mark.spec("O1200")
