@@ -5,7 +5,6 @@ and says nothing about streaming: it is missing before release 0.24.0, and alway
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -71,11 +70,6 @@ def problems(serverz: Document) -> list[Problem]:
     return [
         replace(problem, text=text, advice=advice) if problem.kind == "unchecked" else problem for problem in detected
     ]
-
-
-def is_source_of(found: Iterable[Problem]) -> bool:
-    """Return whether a node's problems come from `problems`, which means that it runs the original."""
-    return any(problem.text.startswith(_UNCHECKED) for problem in found)
 
 
 def convert_channel(channel: Document) -> Document:
