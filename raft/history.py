@@ -4,8 +4,9 @@ Logs can fork only at an election. Each leader therefore draws a random *leaders
 ID identify an entry together with all entries before it. A log's *history* lists the first entry of each of its latest
 leaderships. It is part of the cluster configuration, so it survives trimming and is included in snapshots.
 
-A leader of release 0.6.0 or earlier has the ID 0. It adds nothing to the history, and empties it when it changes the
-members. A history therefore lists every leadership with an ID from its first item onwards, and says nothing before it.
+A leadership with the ID 0, as on a standalone server or in a log from before 0.7.0, adds nothing to the history, and
+empties it when it changes the members. A history therefore lists every leadership with an ID from its first item
+onwards, and says nothing before it.
 """
 
 import struct

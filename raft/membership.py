@@ -48,7 +48,7 @@ class Configuration:
     genesis: bytes
     members: tuple[Member, ...]
     history: History = field(default=(), compare=False)
-    """The latest leaderships of the log. Earlier releases ignore them, but store the encoded configuration as it is."""
+    """The latest leaderships of the log. A configuration from before 0.7.0 has none."""
 
     @classmethod
     def of(cls, genesis: bytes, members: Iterable[Member], history: History = ()) -> "Configuration":

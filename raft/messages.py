@@ -3,7 +3,7 @@
 `round` is a number that increases with each append or snapshot offer that a leader sends within a term. The response
 echoes it, so that the leader can tell which message is being answered and when that message was sent.
 
-`history` is the sender's encoded history (`raft.history`). Release 0.6.0 and earlier send none.
+`history` is the sender's encoded history (`raft.history`).
 """
 
 from dataclasses import dataclass, field

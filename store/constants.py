@@ -10,13 +10,13 @@ ENTRY_FORMAT_VERSION: Final = 1
 STORE_FORMAT_VERSION: Final = 1
 
 INCOMPLETE_FORMAT_VERSION: Final = 1001
-"""The version of a store of format 1 while it copies messages from the leader. Releases up to 0.9.0 refuse it."""
+"""The version of a store of format 1 while it copies messages from the leader."""
 
 UNVERIFIED_FORMAT_VERSION: Final = 1002
 """The version of an incomplete store whose imported messages have not been compared with the leader's yet."""
 
 COMPRESSED_FORMAT_VERSION: Final = 2
-"""The version of a store that may have compressed blocks. Releases up to 0.10.0 refuse it, and the following two."""
+"""The version of a store that may have compressed blocks. The next two are its incomplete forms."""
 
 COMPRESSED_INCOMPLETE_FORMAT_VERSION: Final = 2001
 COMPRESSED_UNVERIFIED_FORMAT_VERSION: Final = 2002

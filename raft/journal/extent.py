@@ -2,7 +2,7 @@
 
 The record is the name of an empty file, because a rename is atomic and needs no disk space. It states only what is
 already on stable storage. An outdated or missing record therefore proves less, but nothing false. That matters after a
-crash, and after release 0.7.0, which ignores the file, has written to the journal.
+crash, and for a journal from before 0.8.0, whose writer did not maintain the file.
 """
 
 import re
@@ -20,7 +20,7 @@ _STEM: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
 _PAIRED_PREFIX: Final = "0"
 """Marks an extent file as *paired*, which means that the same extent was written to the identity file.
 
-Release 0.8.0 accepts a leading zero, and drops it when it records an extent without updating the identity file.
+A name without the leading zero was recorded without updating the identity file. The previous release reads both forms.
 """
 
 

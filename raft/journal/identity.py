@@ -4,7 +4,7 @@ The identity file holds one line of JSON followed by its checksum. It is written
 rename, fsync of the directory) after the first segment has been created. An interrupted creation therefore leaves at
 most an empty first segment.
 
-The file also holds the journal's extent (see `overlay`). Releases up to 0.8.0 reject unknown keys, but use only the
+The file also holds the journal's extent (see `overlay`). The previous release rejects unknown keys, but uses only the
 last value of a repeated key. The extent is therefore stored as a first value of the version's key.
 """
 
@@ -63,7 +63,7 @@ def is_incarnation(text: str) -> bool:
 def encode_identity(identity: JournalIdentity, extent: Extent | None) -> bytes:
     line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
     if extent is not None:
-        # The version's key is repeated on purpose: older releases read only its last value.
+        # The version's key is repeated on purpose: the previous release would reject a new key.
         line = f'{{"{_VERSION_KEY}": {json.dumps(extent)}, '.encode() + line.removeprefix(b"{")
     return line + b"\n" + _checksum_line(line)
 

@@ -58,7 +58,7 @@ def find_extent(directory: Path) -> tuple[Extent, bool]:
     recorded = recorded_extents(directory)
     own = [extent for file, extent in recorded.items() if extent == paired or not is_paired(file)]
     is_overlaid = len(own) < len(recorded)
-    if not own:  # an earlier release may have shortened the segment since
+    if not own:  # a writer that kept no extent may have shortened the segment since
         return paired._replace(file_bytes=0), is_overlaid
 
     extent = lowest_extent(own)

@@ -161,7 +161,7 @@ class JournalRecovery:
     def _check_extent(self, file: Path, data: SegmentData, at: int) -> None:
         """Set `_lost_end` if the extent's segment, whose frames end at offset `at`, has less than the extent records.
 
-        A file that has lost only unused space is accepted, because release 0.7.0 may have shortened it.
+        A file that has lost only unused space is accepted, because a writer that kept no extent may have shortened it.
         """
         extent = self.extent
         size = len(data)

@@ -117,7 +117,7 @@ class NodeInfo:
     settings_digest: int = 0
     """Digest of the settings that should be identical on all members, or 0 if the node does not report one."""
     yields_settings: bool = False
-    """Whether a leader with other settings need not wait for this node to agree. Releases up to 0.8.0 never say so."""
+    """Whether a leader with other settings need not wait for this node to agree. The previous release reads it."""
     excluded_in_term: int = 0
     """The leader's term if it is telling the recipient that it is neither a member nor a learner, and otherwise 0."""
     space: SpaceLevel = SpaceLevel.OK
@@ -128,9 +128,9 @@ class NodeInfo:
     is_diverged: bool = False
     """Whether the node's history differs from the quorum's, so that it takes no part in Raft."""
     copies_messages: bool = False
-    """Whether the node can catch up by copying messages, and supply them. SQL stores and release 0.9.0 cannot."""
+    """Whether the node can catch up by copying messages, and supply them. A node with an SQL store cannot."""
     room_mib: int = 0
-    """What maintenance may add to the node's store (`raft.space.room_mib`), or 0 from releases up to 0.9.0."""
+    """What maintenance may add to the node's store (`raft.space.room_mib`), or 0 until it has measured that."""
     memory_limit_mib: int = 0
     """The memory limit that the node shares with its embedded NATS server, or 0 if it reports none."""
     memory_used_mib: int = 0

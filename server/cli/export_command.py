@@ -30,7 +30,7 @@ WORK_QUEUE_NOTES: Final = (
     "  keep_for: a new durable starts where it asks, and an unsubscribe always deletes it",
     "  single_active: it shares a queue group's messages among all members, in no fixed order",
 )
-"""Every export prints these (O893): the data of release 0.7.0 does not record the settings."""
+"""Every export prints these (O893): data from before 0.8.0 does not show whether the settings were in use."""
 
 app = new_app("export", "Export the data of this server for NATS Streaming Server (the original).")
 app.callback()(lambda: None)  # otherwise Typer would omit the name of the only subcommand

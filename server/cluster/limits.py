@@ -18,9 +18,9 @@ from server.config.units import quote
 ALWAYS_IN_DIGEST: Final = frozenset(
     ("max_channels", "max_subs", "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")
 )
-"""The limits that the first release had, which are part of the digest even if they have their default values.
+"""The limits that are part of the digest even if they have their default values.
 
-Newer limits are included only if they are set, or else nodes of that release would appear to have different limits.
+Other limits are included only if they are set. The previous release computes the same digest, and compares it.
 """
 
 

@@ -31,8 +31,7 @@ class JetStreamOptions(Frozen):
     source: tuple[str, ...] = default("jetstream.source")
     """The streams to copy into channels, each written as `channel=STREAM` or `channel=STREAM/subject`.
 
-    Neither a channel nor a stream can have a slash in its name. Releases up to 0.9.0 therefore refuse an entry with a
-    subject, instead of copying all subjects.
+    Neither a channel nor a stream can have a slash in its name.
     """
     refuse_publishes: bool = default("jetstream.refuse_publishes")
     """Whether clients' publishes to a channel that has a source are refused, since they would not reach the stream."""

@@ -11,7 +11,7 @@ An operation's `level` is the cluster feature level that it requires. A node sto
 know, so the leader may propose one only when every member has that level. internals/spec/clustering.md lists them.
 
 Times are Unix nanoseconds. Each channel numbers its messages from 1. A `floor` is an ack floor. In the operations of a
-channel move, `epoch` is the channel's new ownership epoch, or 0 in entries of releases before 0.4.0. Cluster groups
+channel move, `epoch` is the channel's new ownership epoch, or 0 in entries from before 0.4.0. Cluster groups
 keep a *record of closed connections*, so that a delayed connect request cannot register a client again.
 """
 
@@ -205,8 +205,7 @@ class SetExtensionState:
 
     It is applied after the messages in the same entry, so a value can be committed with the messages it describes.
 
-    Release 0.3.0 (level 3) can apply this operation, but never proposes it and ignores the values. As a leader it would
-    miss a source's position and copy its stream twice, so the operation requires level 4.
+    It requires level 4, because a leader of level 3 ignores the values and would copy a source's stream twice.
     """
 
     level: ClassVar[int] = 4
@@ -424,7 +423,7 @@ Operation = (
 )
 
 UNRECORDED_LEVEL: Final = 2
-"""Feature levels up to this one are never recorded as used, because the releases that added them did not do so."""
+"""Feature levels up to this one are never recorded as used, so stored data may use them without a record."""
 
 FEATURE_LEVEL: Final[int] = max(kind.level for kind in get_args(Operation))
 """The highest cluster feature level whose operations this release can apply."""

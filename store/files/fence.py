@@ -207,8 +207,7 @@ class NfsFence(Fence):
     def _begin_change(self, file: Path) -> bool:
         """Check the directory lock, and return whether `file` can be renamed to and from the workspace.
 
-        The check is the only protection on another mount, and from a successor of release 0.6.0, which does not remove
-        workspaces.
+        The check is the only protection on another mount.
         """
         self._check_lock()
         return self.workspace(file.parent) == self._workspace
@@ -244,7 +243,7 @@ class NfsFence(Fence):
         _refresh(target.parent)
         if not target.exists():
             displaced.replace(target)
-        elif is_unfinished:  # a server of release 0.6.0 has found no file, and has created one
+        elif is_unfinished:  # a server that ignored the workspace has found no file, and has created one
             kept = displaced.replace(target.with_name(target.name + KEPT_SUFFIX))
             logger.warning("%s was recreated after an interrupted compaction: the previous file is %s", target, kept)
 

@@ -41,16 +41,16 @@ KEYS_KEY: Final = b"keys"
 ARCHIVED_KEY: Final = b"archived"
 
 LIMITS_KEY: Final = b"limits"
-"""Key prefix of the records with a channel's leader-enforced limits. Release 0.1.0 keeps but ignores them."""
+"""Key prefix of the records with a channel's leader-enforced limits."""
 
 EXTENSION_KEY: Final = b"extension"
-"""Key prefix of extension state. It requires feature level 4, so releases before 0.4.0 refuse the store."""
+"""Key prefix of extension state. It requires feature level 4."""
 
 CLOSED_KEY: Final = b"closed"
-"""Key prefix of the pages of `State.closed`. Releases before 0.4.0 ignore them."""
+"""Key prefix of the pages of `State.closed`."""
 
 RECOUNT_KEY: Final = b"recount"
-"""Key prefix of the flags in `State.recounts`. Releases before 0.9.0 ignore them, and a stale one is harmless."""
+"""Key prefix of the flags in `State.recounts`. A stale one is harmless."""
 
 SINGLE_KEYS: Final = (FORMAT_KEY, IDENTITY_KEY, APPLIED_KEY, CLUSTER_KEY, KEYS_KEY)
 KEY_PREFIXES: Final = (ARCHIVED_KEY, LIMITS_KEY, EXTENSION_KEY, CLOSED_KEY, RECOUNT_KEY)

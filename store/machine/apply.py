@@ -29,7 +29,7 @@ from store.machine.reading import LengthReader
 from store.machine.state import Result, State
 
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))
-# An operation in the form of an earlier release has the same handler as its current form.
+# An operation in an old form has the same handler as its current form.
 HANDLERS.update({form: HANDLERS[kind] for form, kind in old_forms.MEANINGS.items()})
 
 

@@ -129,8 +129,8 @@ def online_subscriptions_of(content: bytes) -> list[Subscription]:
 def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
     """Complete a move in the recipient: become the channel's owner, and add its subscriptions and queue groups.
 
-    The leader has already registered the donor's clients. Leaders before release 0.4.0 did not, so for their
-    operations, in which `epoch` is 0, the subscribers' clients are registered here.
+    The leader has already registered the donor's clients. An old entry, in which `epoch` is 0, has no such
+    registrations before it, so the subscribers' clients are registered here.
     """
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name not in state.arriving:

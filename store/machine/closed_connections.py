@@ -5,8 +5,8 @@ request that arrives after it has learned from another cluster group that the co
 (a fixed-size hash) of each connection, and is stored in numbered *pages* of concatenated digests. The record also holds
 the leader's *marks* (O786): values of the size of a digest, which flag clients that may have lost subscriptions.
 
-Earlier releases do not keep the record, so it can differ between nodes after an upgrade. Only the leader reads it, and
-the result of an operation never depends on it.
+Entries that a node applied before 0.4.0 are missing from its record, so that can differ between nodes. Only the leader
+reads it, and the result of an operation never depends on it.
 """
 
 from collections.abc import Iterable, Iterator

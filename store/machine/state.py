@@ -207,7 +207,7 @@ class Subscription:
 class FormerMember:
     """The last member of an offline queue group, kept for monitoring (O340).
 
-    The fields are empty if an earlier release wrote the queue group's record.
+    The fields are empty if the queue group's stored record lacks them.
     """
 
     client_id: str = ""
@@ -409,7 +409,7 @@ class State:
     imported_clients: int = 0
     """Clients with a serial number below this were imported, and use `former_subjects`. 0 if that is not known."""
     origin: Origin | None = None
-    """Where the original's Raft log ended at the import, or None if release 0.6.0 or earlier imported the data."""
+    """Where the original's Raft log ended at the import, or None if the import did not record that."""
     homes: dict[str, str] = field(default_factory=dict)
     """The cluster group that owns each channel that has moved, by channel name.
 
@@ -437,7 +437,7 @@ class State:
     group_tokens: dict[str, str] = field(default_factory=dict)
     """The random token in each other cluster group's ack subjects, by name. A new one means that it lost its data.
 
-    Earlier releases do not keep it, so it can differ between nodes after an upgrade. Only the leader reads it.
+    It lacks what a node applied before 0.5.0, so it can differ between nodes. Only the leader reads it.
     """
     arriving: dict[str, str] = field(default_factory=dict)
     """The donor of each channel that is being moved here, by channel name."""
@@ -473,7 +473,7 @@ class State:
         return [*map(self.groups.__getitem__, channel.group_ids), *plain]
 
     def epoch_of(self, name: str) -> int:
-        """Return a channel's ownership epoch: 0 if it never moved, and 1 if only releases before 0.4.0 moved it."""
+        """Return a channel's ownership epoch: 0 if it never moved, and 1 if its moves recorded no epoch."""
         return self.epochs.get(name, 1) if name in self.homes else 0
 
     def unowned(self) -> list[str]:
@@ -481,7 +481,7 @@ class State:
         return sorted(name for name, home in self.homes.items() if not home)
 
     def set_owner(self, name: str, home: str, epoch: int) -> None:
-        """Record that cluster group `home` owns channel `name`. An `epoch` of 0 (old releases) keeps the stored one."""
+        """Record that cluster group `home` owns channel `name`. An `epoch` of 0 (old entries) keeps the stored one."""
         self.homes[name] = home
         if epoch > 1:
             self.epochs[name] = epoch

@@ -3,8 +3,8 @@
 Every transaction rewrites the ServerInfo row, so the bounds of recently changed channels are stored there without an
 additional statement. When there are too many, they all move to one SubsPending row per channel.
 
-Releases up to 0.7.0 keep these records without updating them. They are therefore valid only if they were written with
-the last applied entry. Their totals and leftovers are checked against the rows instead (`store.sql.survey`).
+A database that was last written before 0.8.0 may have outdated records. They are therefore valid only if they were
+written with the last applied entry. Their totals and leftovers are checked against the rows (`store.sql.survey`).
 """
 
 from collections.abc import Iterable, Mapping

@@ -179,7 +179,7 @@ class Tables:
             channel = channels.get(number)
             if channel is None:
                 continue
-            # After a leftover, even removed messages get rows: an earlier release would take a gap for damage.
+            # After a leftover, even removed messages get rows: the original expects rows without gaps.
             blocks = changes.blocks[number] if number in self.removals.leftovers else changes.retained_blocks(channel)
             lowest_seq = self.removals.first_seqs[number]
             for first_seq, data in blocks:

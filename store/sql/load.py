@@ -190,7 +190,7 @@ def _load_extension_state(state: State, pending_rows: Mapping[int, Sequence[Pend
     for subid, rows in pending_rows.items():
         number, is_extension = subid - EXTENSION_SUBID, EXTENSION_SUBID <= subid < COUNTS_SUBID
         if is_extension and not extension_state.load(state, number, bytes(rows[0][4] or b"")):
-            state.changes.extension_state.add(number)  # an earlier release deleted the channel, so delete the row
+            state.changes.extension_state.add(number)  # the row has outlasted its channel, so delete it
 
 
 def _load_clients(state: State, tables: Tables, rows: StoredRows, *, is_ours: bool) -> None:

@@ -285,9 +285,8 @@ def fill_gaps(connection: Connection, rows: StoredRows) -> StoredRows:
     """Insert a placeholder message for each sequence that is missing within a channel, and log the gaps.
 
     If the database fails while the original is writing, the affected messages are never acknowledged, and later
-    messages get the sequences after them. Releases up to 0.7.0 refuse a database with gaps. Placeholders are never
-    delivered. Gaps of more than FILL_MAX messages are not filled. Returns `rows` with updated statistics. Raises
-    DatabaseError.
+    messages get the sequences after them. Placeholders are never delivered. Gaps of more than FILL_MAX messages are
+    not filled. Returns `rows` with updated statistics. Raises DatabaseError.
     """
     named = {channel_id: (name, limit) for channel_id, name, _, limit, _ in rows.channels}
     stats = dict(rows.message_stats)

@@ -10,7 +10,7 @@ appends only the changes, until too many rows have accumulated.
 The table also stores the *counters* of each subscription and queue group: `tallies`, how often each pending message was
 delivered, and `lost`, how many messages limits removed before they were acknowledged. They do not fit in the
 subscription's row, which is limited to 64 KiB in the original's MySQL schema. Their rows use a `subid` that no
-subscription has, so the original and earlier releases ignore them. The `delays` are stored like the tallies.
+subscription has, so the original ignores them. The `delays` are stored like the tallies.
 """
 
 import json
@@ -47,7 +47,7 @@ DELAYS_SUBID: Final = 3 << 61
 LOST_ROW: Final = 1
 """The `row` value of the counter row that stores the number of lost messages, in its `lastsent` column.
 
-Its `pending` column, which releases before 0.4.0 ignore, holds a queue group's peak total MaxInflight in decimal.
+Its `pending` column holds a queue group's peak total MaxInflight in decimal.
 """
 
 FIRST_PAGE_ROW: Final = 2
@@ -223,7 +223,7 @@ class CountRows:
             written = {(subid, row): (lost, page and bytes(page)) for _, row, _, lost, page, _ in rows}
             self._written.setdefault(number, {}).update(written)
             owner = _owner(state, number)
-            if owner is None:  # an earlier release removed it; the next transaction deletes the rows
+            if owner is None:  # the rows have outlasted their subscription; the next transaction deletes the rows
                 state.changes.counts.add(number)
                 continue
             for (_, row), (lost, page) in written.items():

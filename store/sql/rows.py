@@ -27,7 +27,7 @@ The row is marked as deleted.
 EXTENSION_SUBID: Final = 1 << 61
 """Offset added to a channel's ID to form the `subid` of the row in SubsPending that stores its extension state.
 
-No subscription has such an ID, so earlier releases and the original leave the row alone.
+No subscription has such an ID, so the original leaves the row alone.
 """
 
 CLOSED_SUBID: Final = 1 << 60

@@ -22,7 +22,7 @@ SETTINGS_KEY: Final = "queue.settings"
 """The extension state key of a JSON array with the `_FIELDS` in effect. Later releases may append to it.
 
 A combination appends `keeps_for_all`, and an array with the values of `_REVERSIBLE` that the next leader starts from.
-Release 0.8.0 ignores both.
+A stored array may lack both.
 """
 
 OMITTED_NAMES: Final = "(too many names to record)"

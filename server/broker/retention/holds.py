@@ -52,8 +52,8 @@ def recorded_keep_for(channel: Channel, default: tuple[str, ...]) -> tuple[str, 
 def recorded_mark(state: State, channel: Channel) -> QueueMark:
     """Return the mark that is stored in the channel's replicated state."""
     has_durable = any(record.durable_name for record in state.consumers_of(channel))
-    # Releases up to 0.8.0 store the ack floor of any durable that they delete. That is a valid mark only if no durable
-    # remains and no name is listed.
+    # In data from before 0.9.0, the position is the ack floor of the durable that was deleted last. That is a valid
+    # mark only if no durable remains and no name is listed.
     trusts_position = not (has_durable or recorded_keep_for(channel, ()))
     return QueueMark.decode(channel.extension_state, trusts_position=trusts_position)
 

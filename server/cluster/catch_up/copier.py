@@ -84,7 +84,7 @@ class MessageCopier:
 
         info = raft.peer_infos().get(leader)
         if info is None or not info.copies_messages:
-            # A leader with an SQL store, or of release 0.9.0 or earlier, supplies only whole snapshots.
+            # A leader with an SQL store supplies only whole snapshots.
             self.stop_fetching()
             return False
 

@@ -34,7 +34,7 @@ PAUSED_UNTIL: Final = "2200-01-01T00:00:07Z"
 
 CONSUMER_PLACEHOLDER: Final = "{consumer}"
 
-# The defaults of the STAN clients, for a queue group whose last member an earlier release did not record.
+# The defaults of the STAN clients, for a queue group whose stored record does not describe its last member.
 DEFAULT_ACK_WAIT_S: Final = 30
 DEFAULT_MAX_IN_FLIGHT: Final = 1024
 

@@ -1,8 +1,8 @@
 """Finds the position of a source that ran below feature level 4, once, so that it can be stored with the channel.
 
-Releases 0.2.0 and 0.3.0 kept it in the last message of an internal channel: the data is a stream sequence, and the
-reply field is the stream's name and creation time. Releases 0.4.0 and 0.5.0 put the whole position into the message
-before that. A last message without a reply field is a stream sequence that an operator has published, to replace a
+A store from before 0.6.0 may have the position only in an internal channel. The data of its last message is a stream
+sequence, and the reply field is the stream's name and creation time. The message before that may hold the whole
+position. A last message without a reply field is a stream sequence that an operator has published, to replace a
 position that has expired.
 """
 
@@ -54,7 +54,7 @@ def _last_messages(port: BrokerPort, channel: Channel, count: int) -> list[Store
 
 
 async def read(shared: Shared, name: str, info: Info, search_error: str) -> SourcePosition | None:
-    """Return the position that an earlier release left for channel `name`, or None. Raises JetStreamError.
+    """Return the position that the internal channel holds for channel `name`, or None. Raises JetStreamError.
 
     `search_error` is the text of the source's previous error if that was an UnknownPositionError, and otherwise "".
     """
@@ -84,9 +84,9 @@ async def read(shared: Shared, name: str, info: Info, search_error: str) -> Sour
 
 
 async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int) -> SourcePosition:
-    """Return the position that an earlier release stored in the internal `channel`, last written at `written_ns`.
+    """Return the position that is stored in the internal `channel`, last written at `written_ns`.
 
-    Releases before 0.4.0 stored only a sequence, which is trusted if the stream appears unchanged. Otherwise messages
+    If the channel has only a sequence, that is trusted if the stream appears unchanged. Otherwise messages
     newer than `written_ns` count as not copied, which relies on the clocks.
     """
     port, stream, state = shared.port, info["config"]["name"], state_of(info)

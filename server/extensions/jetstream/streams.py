@@ -270,7 +270,7 @@ def limit_changes(info: Info, limits: EffectiveLimits, incoming_bytes: int) -> d
     if is_far_below and config["max_bytes"] < limits.max_bytes:
         wanted["max_bytes"] = -1
     changes = {key: value for key, value in wanted.items() if value != config[key] and _is_managed(config, key)}
-    # Earlier releases set `first_seq`, with which NATS 2.10 (no `_nats.ver`) purges the stream when it restarts.
+    # An existing stream may have `first_seq`, with which NATS 2.10 (no `_nats.ver`) purges it when it restarts.
     if info["state"]["first_seq"] <= config.get("first_seq", -1) and "_nats.ver" not in metadata_of(config):
         changes["first_seq"] = 0
     return changes

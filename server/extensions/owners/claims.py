@@ -47,7 +47,7 @@ class OwnershipClaims:
             is_outranked = not is_named and claim.epoch >= assigned_epoch(self.epoch_of_move(name))
             return RecordOwner(name, claim.home, claim.epoch, self.group, ends_move=True) if is_outranked else None
         if claim.epoch == epoch:
-            # Earlier releases give all moves epoch 1, so only an owner's claim about itself can contradict a record.
+            # All moves before 0.4.0 have epoch 1, so only an owner's claim about itself can contradict a record.
             loses_tie = is_owned and (state.is_restored or claim.home < self.group)
             if is_named or claim.holding != Claim.SERVED or not (loses_tie or state.homes[name] == ""):
                 return None

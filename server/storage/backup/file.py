@@ -5,8 +5,8 @@ The layout of the file is:
     data | manifest: JSON | u32 length of the manifest | u32 format version
     | u32 CRC-32C of all preceding bytes | 8 bytes of magic
 
-In format 2, the data consists of the store's records (`server.storage.backup.records`). In format 1, which releases up
-to 0.10.0 wrote, it is an LMDB data file.
+In format 2, the data consists of the store's records (`server.storage.backup.records`). In format 1, which is only
+read, it is an LMDB data file.
 
 Integers are little-endian. The trailer comes last, and is written only when the data has been verified. The output of a
 backup that has failed or was interrupted is therefore not a backup.

@@ -94,7 +94,7 @@ def export_data(
     Raises DataError, StoreError, RaftError, OSError.
     """
     for directory, log_path in nodes:
-        # Release 0.6.0 had operators rename server.dat to choose its data, so a start checks nothing without it either.
+        # Without server.dat, a start checks nothing either: the operator may have renamed it to choose our data.
         if (directory / FOREIGN_FILE).exists():
             SharedDirectory(directory, log_path).check(DirectoryEvent.EXPORTED)
 

@@ -32,7 +32,7 @@ HEAD_BYTES: Final = 12
 """The size of the beginning of such a file, up to and including the checksum of its first record."""
 
 FORMER_STOP_FILE: Final = "msgs.taken-over--export-or-move-this-directory-first.dat"
-"""The stop file that release 0.6.0 created in some directories."""
+"""The stop file of a takeover whose record has no `heads`. It is only read, and some such directories lack it."""
 
 
 class FileStamp(NamedTuple):
@@ -50,7 +50,7 @@ class TakeoverRecord(BaseModel):
     stamps: dict[str, tuple[int, int]]
     """The size and checksum of each of the original's files. Unlike file times, they survive a copy of the volume."""
     heads: dict[str, int] = {}
-    """The checksum of the beginning of each file, which tells a truncated file from a new one. 0.6.0 recorded none."""
+    """The checksum of the beginning of each file, which tells a truncated file from a new one. It may be missing."""
     node_id: str
     incarnation: str = Field(default_factory=lambda: secrets.token_hex(16))
     vote: tuple[str, str] | None = None
@@ -175,7 +175,7 @@ class SharedDirectory:
         if name in record.heads:
             return _head(path) != record.heads[name]
 
-        # A record of release 0.6.0 has no `heads`. Only a stop file then shows that the original has not served.
+        # If the record has no `heads`, only a stop file shows that the original has not served.
         return not (self.own / FORMER_STOP_FILE).exists()
 
 

@@ -29,7 +29,7 @@ class DirectoryStage(Enum):
     RESTORED = auto()
     """A backup was restored beside the original's files, which may have messages that the backup lacks."""
     FORKED = auto()
-    """Both servers have written. Either release 0.6.0 left no stop file, or the operator moved data away and back."""
+    """Both servers have written. Either the takeover left no stop file, or the operator moved data away and back."""
     OWN = auto()
     """Only this server has data. Remains of the original's files are of no use, and have been imported."""
 

@@ -110,7 +110,7 @@ class Takeover:
         stage = shared.stage()
         if stage is DirectoryStage.FORKED:
             # The start is about to be refused, so the operator may try the original, which could delete this server's
-            # data. A directory of release 0.6.0 may have no stop file to prevent that.
+            # data. A directory that was taken over before 0.7.0 may have no stop file to prevent that.
             stop_original(self._own)
         stages.check(stage, DirectoryEvent.SERVER_STARTED, self._directory)
 

@@ -56,7 +56,7 @@ def _conflict(directory: Path, identity: Identity) -> str:
         return "of a standalone NATS server, which a clustered one would delete: start without -cluster and -routes"
     if (recorded := recorded_identity(directory)) is not None:
         return _difference(recorded, identity)
-    if all(_lacks_peer(file.read_bytes(), identity.server_name) for file in peer_files):  # as after an earlier release
+    if all(_lacks_peer(file.read_bytes(), identity.server_name) for file in peer_files):  # no identity is recorded
         return (
             f"of a NATS cluster that has no server {quote(identity.server_name)}, so NATS would delete them:"
             " start with the previous node ID or server_name"

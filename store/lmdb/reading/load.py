@@ -139,7 +139,7 @@ def _load_channels(source: Records, state: State, on_damage: OnDamage) -> None:
         channel = records.decode_channel(channel_id, content)
         state.channels[channel.name] = channels[channel_id] = channel
 
-    # Release 0.1.0 leaves the limits of deleted channels behind, and the next leader replaces damaged ones.
+    # An old store may have the limits of deleted channels. The next leader replaces damaged ones.
     for channel_id, content in _contents(source, layout.META, lambda _: None, layout.LIMITS_KEY):
         if channel_id in channels:
             channel = channels[channel_id]
