@@ -30,6 +30,7 @@ from server.storage.migrate.source import OriginalData, ReadOptions
 from server.storage.migrate.takeover import import_ahead
 from server.storage.new_directory import Clustered
 from store.errors import CorruptionError, EncryptedSourceError, StoreError
+from store.files.room import mib
 from store.original.record import IEEE
 
 REFRESH_BYTES: Final = 4 * 1024 * 1024
@@ -324,7 +325,7 @@ def _print_report(report: ImportReport) -> None:
     if report.may_be_in_use:
         lines.append(f"make sure that no server is using {report.source}: the import cannot always detect one")
     if report.path is None:
-        lines.append(f"the import needs about {-(-report.store_bytes >> 20):,} MiB of disk space")
+        lines.append(f"the import needs about {mib(report.store_bytes)} of disk space")
     else:
         cluster = f" -clustered -cluster_log_path {report.log_path}" if report.log_path is not None else ""
         options = "".join(f" {option}" for option in report.start_options)

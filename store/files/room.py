@@ -80,9 +80,9 @@ def shortage(place: str, task: str, needed_bytes: int, free_bytes: int, kept_byt
     missing = needed_bytes + (kept_bytes or 0) - free_bytes
     if missing <= 0:
         return ""
-    reserve = f" and must leave {_mib(kept_bytes)} for the server" if kept_bytes else ""
+    reserve = f" and must leave {mib(kept_bytes)} for the server" if kept_bytes else ""
     free = f"{free_bytes >> 20:,} MiB are free{' for maintenance' if kept_bytes is None else ''}"
-    return f"{SHORTAGE} {place}: {task} needs {_mib(needed_bytes)}{reserve}, but {free} ({_mib(missing)} are missing)"
+    return f"{SHORTAGE} {place}: {task} needs {mib(needed_bytes)}{reserve}, but {free} ({mib(missing)} are missing)"
 
 
 def step_check(directory: Path, task: str, advice: str) -> Callable[[int], None]:
@@ -124,5 +124,6 @@ def _existing(directory: Path) -> Path:
     return next(place for place in (path, *path.parents) if place.exists())
 
 
-def _mib(size: int) -> str:
+def mib(size: int) -> str:
+    """Format needed disk space. It is rounded up, so that freeing this much suffices."""
     return f"{-(-size >> 20):,} MiB"

@@ -17,6 +17,8 @@ from rich.segment import Segment
 from rich.style import Style
 
 from server.admin.terminal.output import clean
+from server.config.units import SECOND_NS
+from server.monitoring import json_text
 
 GAP: Final = "  "
 WRAPPED_WIDTH_MIN: Final = 8
@@ -130,11 +132,24 @@ def short(number: float, *, base: int = 1000) -> str:
     """Format `number` in at most five characters, such as 99999 or 12.3M."""
     if number <= EXACT_MAX:
         return f"{number:.0f}"
+    scaled, prefix = _scaled(number, base)
+    return f"{scaled:.1f}{prefix}" if scaled < 100 else f"{scaled:.0f}{prefix}"
+
+
+def byte_size(number: float) -> str:
+    """Format a number of bytes, which may be negative, as the console does: `512 B` or `1.5 GiB`."""
+    scaled, prefix = _scaled(number, 1024)
+    unit = f"{prefix}iB" if prefix else "B"
+    return f"{scaled:.1f} {unit}" if 0 < abs(scaled) < 10 else f"{scaled:.0f} {unit}"
+
+
+def _scaled(number: float, base: int) -> tuple[float, str]:
+    """Return `number` in the largest unit that it reaches, and that unit's prefix."""
     unit = 0
-    while number >= base and unit < len(_UNITS) - 1:
+    while abs(number) >= base and unit < len(_UNITS) - 1:
         number /= base
         unit += 1
-    return f"{number:.1f}{_UNITS[unit]}" if number < 100 else f"{number:.0f}{_UNITS[unit]}"
+    return number, _UNITS[unit]
 
 
 def rate(number: float | None) -> str:
@@ -144,6 +159,11 @@ def rate(number: float | None) -> str:
     if 0 < number < 0.1:
         return f"{number:.1g}"
     return f"{number:.1f}" if 0 < number < 10 else short(number)
+
+
+def duration(seconds: int) -> str:
+    """Format a number of seconds in its two largest units."""
+    return uptime(json_text.uptime(seconds * SECOND_NS))
 
 
 def uptime(text: str) -> str:

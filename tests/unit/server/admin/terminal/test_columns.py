@@ -7,7 +7,7 @@ import pytest
 from rich.cells import cell_len
 from rich.console import Console
 
-from server.admin.terminal.columns import Column, Columns, rate, short, uptime
+from server.admin.terminal.columns import Column, Columns, byte_size, duration, rate, short, uptime
 
 COLUMNS = (Column("NAME"), Column("OTHER"), Column("NUMBER", is_number=True, rank=1), Column("LAST", rank=2))
 
@@ -91,6 +91,15 @@ def test_numbers_are_abbreviated_only_when_they_are_long(number, base, text):
 
 def test_low_rates_get_one_decimal():
     assert [rate(one) for one in (None, 0, 0.25, 9.96, 12.4, 123_456)] == ["-", "0", "0.2", "10.0", "12", "123K"]
+
+
+def test_sizes_have_binary_units_and_may_be_negative():
+    sizes = (0, 0.5, 1023, 1024, -1536, 10 * 2**20, 2**50)
+    assert [byte_size(one) for one in sizes] == ["0 B", "0.5 B", "1023 B", "1.0 KiB", "-1.5 KiB", "10 MiB", "1.0 PiB"]
+
+
+def test_duration_shows_its_two_largest_units():
+    assert [duration(one) for one in (-1, 7, 7505, 90_000)] == ["0s", "7s", "2h5m", "1d1h"]
 
 
 def test_uptime_shows_its_two_largest_units():
