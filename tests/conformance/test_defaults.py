@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.delivery.schedule import SLACK_NS
+from server.broker.delivery.redelivery_deadlines import SLACK_NS
 from server.broker.requests.clients import DUPLICATE_PROBE_S
 from server.config.model import Options, StoreLimits
 from server.nats.connection import RECONNECT_WAIT_S

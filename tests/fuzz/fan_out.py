@@ -24,7 +24,7 @@ def state_of(leader: Leader) -> object:
     delivery = leader.leadership.components.delivery
     records: list[object] = []
     for one in delivery.dispatchers.values():
-        records += (one, one.schedule, one.alarm, one.log, one.window)
+        records += (one, one.deadlines, one.alarm, one.log, one.window)
     for subscriber in delivery.context.probes.subscribers.values():
         records += (subscriber, subscriber.contact, subscriber.receipts)
     quiet = [(end_ns, len(listed)) for end_ns, listed in delivery.context.probes._quiet]

@@ -5,7 +5,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, run_state_machine_as_test
 
-from server.broker.delivery import retries
+from server.broker.delivery import retry_rules
 from server.broker.delivery.attempts import SubscriberBuffer
 from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.probes import Probes
@@ -111,8 +111,8 @@ DEFECTS = {
     "attempts count twice": (PendingMessages, "failed", count_twice, random_operations, "B453"),
     "trials share a client": (Reservations, "reserve", never_wait, poisoned_workers, "B453"),
     "trials do not count": (PendingMessages, "lost", never_blame, poisoned_workers, "never finished"),
-    "all closes count": (retries, "_may_be_scaled_down", lambda *_: False, closing_workers, "B453"),
-    "no close counts": (retries, "_may_be_scaled_down", lambda *_: True, closing_workers, "never finished"),
+    "all closes count": (retry_rules, "_may_be_scaled_down", lambda *_: False, closing_workers, "B453"),
+    "no close counts": (retry_rules, "_may_be_scaled_down", lambda *_: True, closing_workers, "never finished"),
     "buffered messages count": (SubscriberBuffer, "is_attempt", lambda *_: True, poisoned_workers, "B453"),
     "the oldest does not count": (SubscriberBuffer, "is_attempt", count_only_passed, poisoned_workers, "B276"),
     "later acks do not count": (SubscriberBuffer, "note_acked", count_only_oldest, poisoned_workers, "B276"),

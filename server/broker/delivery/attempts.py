@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Final
 
 from server.broker.delivery.pending import DeliveryHistory
-from server.broker.delivery.schedule import SLACK_NS
+from server.broker.delivery.redelivery_deadlines import SLACK_NS
 from server.broker.delivery.subscriber import LONG_AGO_NS
 
 ACK_PERIODS: Final = 16

@@ -13,7 +13,7 @@ from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.progress import acknowledgement
-from server.broker.delivery.schedule import BACKOFF_MIN_NS, Deadline
+from server.broker.delivery.redelivery_deadlines import BACKOFF_MIN_NS, Deadline
 from server.broker.recent_counts import ConsumerNames
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
@@ -33,7 +33,7 @@ class DeadLettering:
         self._dispatcher = dispatcher
         self._pending = pending
         self._context = context
-        self._schedule = dispatcher.schedule
+        self._deadlines = dispatcher.deadlines
         self._window = dispatcher.window
         self._log = dispatcher.log
         self._batches = context.batches
@@ -66,13 +66,13 @@ class DeadLettering:
             return due
 
         kept, unread = self.give_up(list(slots), now_ns)
-        self._schedule.postpone(unread, now_ns)
+        self._deadlines.postpone(unread, now_ns)
         for seq in kept:
             reply = self._terminated.pop(seq)
             reply(f"message {seq} is a dead letter already, or its dead letter cannot be stored (see the server's log)")
             holder = self._dispatcher.subscribers.get(slots[seq])
             wait_ns = GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns
-            self._schedule.postpone([seq], now_ns + wait_ns)
+            self._deadlines.postpone([seq], now_ns + wait_ns)
         return [deadline for deadline in due if deadline[0] not in slots]
 
     def give_up(self, seqs: list[int], now_ns: int) -> tuple[list[int], list[int]]:
@@ -96,7 +96,7 @@ class DeadLettering:
         is_early = bool(waiting) and waiting[-1] > self._log.last_sent
         if is_early:
             self._batches.want_progress(at_once=True)
-        self._schedule.postpone(waiting, now_ns + (BACKOFF_MIN_NS if is_early else GIVE_UP_RETRY_NS))
+        self._deadlines.postpone(waiting, now_ns + (BACKOFF_MIN_NS if is_early else GIVE_UP_RETRY_NS))
         return kept, seqs[done:]
 
     def _give_up_one(self, seq: int, message: bytes, moved: list[int]) -> bool:

@@ -22,7 +22,7 @@ from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.progress import UNREPORTED_MAX, AnyProgress, LogPosition
 from server.broker.delivery.promises import Promise
 from server.broker.delivery.redelivery import Redelivery, StartReason
-from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS, Schedule
+from server.broker.delivery.redelivery_deadlines import RANGE_MAX, SLACK_NS, RedeliveryDeadlines
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow, Window, forget_nothing
 from server.broker.ingest.open_batch import REDELIVERY_FIELDS_BYTES
@@ -58,7 +58,7 @@ READ_RETRY_NS: Final = 1_000_000_000
 class Dispatcher(ABC):
     """Reads a channel for one plain subscription or one queue group, and sends it the new messages.
 
-    `window` knows who holds each pending message, `schedule` when it is due, and `redelivery` what happens then. A
+    `window` knows who holds each pending message, `deadlines` when it is due, and `redelivery` what happens then. A
     subclass decides which subscriber receives a message.
     """
 
@@ -76,6 +76,7 @@ class Dispatcher(ABC):
         "alarm",
         "channel",
         "context",
+        "deadlines",
         "extensions",
         "key",
         "limits",
@@ -84,7 +85,6 @@ class Dispatcher(ABC):
         "record",
         "redelivery",
         "role",
-        "schedule",
         "subscribers",
         "window",
     )  # fmt: skip
@@ -108,7 +108,7 @@ class Dispatcher(ABC):
         self.subscribers: dict[int, Subscriber] = {}
         """The online subscribers by slot. Invariant: each refers to this dispatcher, and `Probes` tracks it."""
         self.window.counts = context.channels.offline_counts.pop(key, {})
-        self.schedule = Schedule(self.window)
+        self.deadlines = RedeliveryDeadlines(self.window)
         self.redelivery = Redelivery(self, context.scheduler, context.probes)
         self.role: ActiveRole | None = None
         """The role of the active member, if this is a queue group with `single_active`.
@@ -281,7 +281,7 @@ class Dispatcher(ABC):
     # ---- steps
 
     def serve(self) -> None:
-        """Do a bounded amount of work: update the schedule, redeliver due messages, and then send new ones."""
+        """Do a bounded amount of work: update the deadlines, redeliver due messages, and then send new ones."""
         try:
             self._redeliver()
             self.deliver()

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.redelivery import StartReason
-from server.broker.delivery.schedule import RANGE_MAX
+from server.broker.delivery.redelivery_deadlines import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.open_batch import LiveChannel
@@ -105,7 +105,7 @@ class PlainDispatcher(Dispatcher):
             window.sent_to(stop)
 
             due_ns = now_ns + subscriber.ack_wait_ns
-            dispatcher.schedule.extend(first, last, due_ns, window.floor)
+            dispatcher.deadlines.extend(first, last, due_ns, window.floor)
             if due_ns < dispatcher.alarm.due_ns:
                 dispatcher.alarm.set(due_ns)
             if context.trace is not None:

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.progress import LogPosition
-from server.broker.delivery.schedule import Schedule
+from server.broker.delivery.redelivery_deadlines import RedeliveryDeadlines
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import Window
 from server.broker.recent_counts import GivenUp
@@ -21,7 +21,7 @@ class DispatcherPort(Protocol):
     context: DeliveryContext
     limits: EffectiveLimits
     subscribers: dict[int, Subscriber]
-    schedule: Schedule
+    deadlines: RedeliveryDeadlines
     log: LogPosition
 
     @property

@@ -250,7 +250,7 @@ class QueueGroupDispatcher(Dispatcher):
         self._schedule_reassigned(seqs, slots, due_ns)
 
     def _schedule_reassigned(self, seqs: "array[int]", slots: "array[int]", due_ns: int) -> None:
-        self.schedule.add(due_ns, seqs, slots)
+        self.deadlines.add(due_ns, seqs, slots)
         self.alarm.set(due_ns)
         if self.redelivery.retries is not None:
             self.redelivery.retries.reassigned(seqs, slots)
@@ -286,7 +286,7 @@ class QueueGroupDispatcher(Dispatcher):
         del self.subscribers[slot]
         self._present.discard(slot)
         self._congested.discard(slot)
-        self.schedule.suspend(slot)
+        self.deadlines.suspend(slot)
 
     @property
     def is_over(self) -> bool:
@@ -307,7 +307,7 @@ class QueueGroupDispatcher(Dispatcher):
         ended = [slot for slot, subscription_id in self._owners.items() if subscription_id not in self._stored]
         for slot in ended:
             del self._owners[slot]
-        self.schedule.reset(ended)
+        self.deadlines.reset(ended)
 
         self._vacating = {slot for slot in ended if self.window.held[slot]}
         if self._vacating:
@@ -376,7 +376,7 @@ class QueueGroupDispatcher(Dispatcher):
                 return
             if seqs := array("Q", compress(count(base), page)):
                 self._move(seqs, [slot], due_ns)
-                self.schedule.postpone(seqs, due_ns)  # the slot may have held some of them, with other deadlines
+                self.deadlines.postpone(seqs, due_ns)  # the slot may have held some of them, with other deadlines
                 self.log.unreported += len(seqs)
                 self._progress_queue.changed[self.key] = self
             yield
@@ -396,7 +396,7 @@ class QueueGroupDispatcher(Dispatcher):
 
     def send_new(self, first: int, messages: list[bytes], size: int) -> None:
         """Choose a member for each new message (B305), and add the messages to the output in sequence order (B319)."""
-        schedule = self.schedule
+        deadlines = self.deadlines
         holders = self.window.holders
         assert first == holders.last + 1
 
@@ -408,13 +408,13 @@ class QueueGroupDispatcher(Dispatcher):
 
         if len(self._ack_waits) == 1:  # all members have the same ack wait, so the messages share a deadline
             due_ns = now_ns + chosen[0].subscriber.ack_wait_ns
-            schedule.add(due_ns, seqs, slots)
+            deadlines.add(due_ns, seqs, slots)
         else:
             due_ns = now_ns  # a lower bound of the deadlines
             deadlines_ns = [now_ns + member.subscriber.ack_wait_ns for member in chosen]
-            schedule.add_each(zip(seqs, slots, deadlines_ns, strict=True))
+            deadlines.add_each(zip(seqs, slots, deadlines_ns, strict=True))
         if due_ns < self.alarm.due_ns:
-            self.alarm.set(schedule.next_due_ns)
+            self.alarm.set(deadlines.next_due_ns)
 
     def resend(self, seqs: list[int], frames: list[bytes], subscriber: Subscriber | None) -> list[Subscriber]:
         """Queue redeliveries to `subscriber`, or else to members chosen by load, and return the receiver of each.
@@ -489,7 +489,7 @@ class QueueGroupDispatcher(Dispatcher):
         holders.advance()
         last = holders.last
         floor = holders.floor
-        self.schedule.forget_below(floor + 1)
+        self.deadlines.forget_below(floor + 1)
         assert window.reported_floor <= floor <= last
         assert window.reported_last <= last
         assert len(self._choice.members) <= len(self._present) <= len(self._members) == len(self.subscribers)

@@ -15,8 +15,14 @@ from server.broker.delivery.pending import SUSPECT_AT
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.promises import stored_promise
-from server.broker.delivery.retries import InheritedMessages, Retries
-from server.broker.delivery.schedule import FIRST_EPOCH, RANGE_MAX, SLACK_NS, Deadline, next_periodic_deadline
+from server.broker.delivery.redelivery_deadlines import (
+    FIRST_EPOCH,
+    RANGE_MAX,
+    SLACK_NS,
+    Deadline,
+    next_periodic_deadline,
+)
+from server.broker.delivery.retry_rules import InheritedMessages, Retries
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from store.entries.message import redelivered, timestamp_ns
@@ -46,7 +52,7 @@ class StartReason(Enum):
 class Redelivery:
     """The redeliveries of one dispatcher.
 
-    Invariant: a pending message has a deadline in the schedule, or `retries` or an unfinished task will give it one.
+    Invariant: a pending message has a deadline, or `retries` or an unfinished task will give it one.
     """
 
     __slots__ = (
@@ -109,7 +115,7 @@ class Redelivery:
             unread = seqs if start is StartReason.RECOVERED else []
             while unread:
                 done, read_seqs, messages = dispatcher.read_pending(unread)
-                # Truncating to a millisecond lets a burst share its entries in the schedule.
+                # Truncating to a millisecond lets a burst share its entries in the heap.
                 times_ns = (time_ns - time_ns % 1_000_000 for time_ns in map(timestamp_ns, messages))
                 # Timestamps never decrease (B203), so a clock that was set back must not extend the wait.
                 published_ns = (min(time_ns + offset_ns, now_ns) for time_ns in times_ns)
@@ -124,7 +130,7 @@ class Redelivery:
                         sent_ns[seq] = min(sent_ns[seq], long_past_ns)
 
             due_ns = (max(sent_ns[seq] + waits_ns[slot], long_past_ns) for seq, slot in zip(seqs, slots, strict=True))
-            dispatcher.schedule.add_each(zip(seqs, slots, due_ns, strict=True), FIRST_EPOCH)
+            dispatcher.deadlines.add_each(zip(seqs, slots, due_ns, strict=True), FIRST_EPOCH)
             yield
 
     def ensure_retries(self, inherited: InheritedMessages = InheritedMessages(0)) -> Retries:  # noqa: B008  it is immutable
@@ -162,7 +168,7 @@ class Redelivery:
                 # This records the failed deliveries, and keeps only the messages that become due through it.
                 seqs = self.retries.undelivered(seqs, slot)
             # `postpone` replaces the deadlines, which here brings them forward.
-            dispatcher.schedule.postpone(seqs, dispatcher.context.monotonic_ns())
+            dispatcher.deadlines.postpone(seqs, dispatcher.context.monotonic_ns())
             yield
 
     def left(self, subscriber: Subscriber, *, is_clean: bool = False) -> None:
@@ -218,9 +224,9 @@ class Redelivery:
         else:
             self._paused_until_ns = min(self._paused_until_ns, now_ns)
             is_plain = not isinstance(dispatcher.record, QueueGroup)
-            if due := dispatcher.schedule.take_due(now_ns, by_deadline=is_plain):
+            if due := dispatcher.deadlines.take_due(now_ns, by_deadline=is_plain):
                 self._handle_due(due, now_ns, role)
-            due_ns = dispatcher.schedule.next_due_ns
+            due_ns = dispatcher.deadlines.next_due_ns
         if retries is not None:
             retries.trials.note_next_due(due_ns)
             due_ns = min(due_ns, retries.trials.next_step_ns(now_ns))
@@ -245,10 +251,10 @@ class Redelivery:
 
         # Deliveries are judged first, or a message on which every active member hangs would never be given up.
         if role is not None and (retries is None or not retries.is_confirming) and role.replace_if_silent(now_ns):
-            self._dispatcher.schedule.add_each(due)
+            self._dispatcher.deadlines.add_each(due)
         elif due:
             done = self._send(due, now_ns)
-            self._dispatcher.schedule.add_each(due[done:])  # unread ones keep their deadlines
+            self._dispatcher.deadlines.add_each(due[done:])  # unread ones keep their deadlines
 
     def _send(self, due: list[Deadline], now_ns: int, subscriber: Subscriber | None = None) -> int:
         """Redeliver as many `due` messages as one step can read (B271) with a new deadline, and return how many."""
@@ -271,7 +277,7 @@ class Redelivery:
                 waits_ns[seq] = self.retries.sent(seq, receiver, now_ns)
             unsent = (seq for seq, _, _ in due[:done] if seq not in waits_ns)
             self.retries.acquit(unsent)
-        dispatcher.schedule.add_each(self._next_deadlines(due[:done], waits_ns, now_ns))
+        dispatcher.deadlines.add_each(self._next_deadlines(due[:done], waits_ns, now_ns))
         return done
 
     def _next_deadlines(self, due: list[Deadline], waits_ns: dict[int, int], now_ns: int) -> Iterator[Deadline]:

@@ -14,7 +14,7 @@ from server.broker.delivery.plain import PlainDispatcher
 from server.broker.delivery.progress import DEFERRED_MAX, AnyProgress, acknowledgement
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
 from server.broker.delivery.redelivery import StartReason
-from server.broker.delivery.schedule import RANGE_MAX
+from server.broker.delivery.redelivery_deadlines import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.batches import EARLY_PROGRESS_MAX

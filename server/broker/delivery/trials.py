@@ -15,8 +15,8 @@ from server.broker.delivery.alarms import NEVER_NS
 from server.broker.delivery.pending import PendingMessages, PendingState
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.probes import QUIET_NS, Probes
+from server.broker.delivery.redelivery_deadlines import RANGE_MAX, SLACK_NS, Deadline
 from server.broker.delivery.reservations import Reservations
-from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS, Deadline
 from server.broker.delivery.subscriber import Subscriber
 
 WIDEN_INTERVAL_NS: Final = 1_000_000_000
@@ -36,7 +36,7 @@ class Trials:
         self, dispatcher: DispatcherPort, pending: PendingMessages, probes: Probes, reservations: Reservations
     ) -> None:
         self._dispatcher = dispatcher
-        self._schedule = dispatcher.schedule
+        self._deadlines = dispatcher.deadlines
         self._subscribers = dispatcher.subscribers
         self._pending = pending
         self._probes = probes
@@ -157,7 +157,7 @@ class Trials:
                 return subscriber, seqs
 
         if self._can_release():
-            self._schedule.postpone(self._take(self._others, RANGE_MAX), now_ns)
+            self._deadlines.postpone(self._take(self._others, RANGE_MAX), now_ns)
             self._released_ns = now_ns
         return None
 

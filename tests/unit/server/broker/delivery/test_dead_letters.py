@@ -19,7 +19,7 @@ from tests.support.leader.timeline import Timeline
 
 @pytest.fixture(autouse=True)
 def _every_delivery_is_an_attempt(monkeypatch):
-    """Count every delivery as an attempt. test_retries.py covers the real rule."""
+    """Count every delivery as an attempt. test_retry_rules.py covers the real rule."""
     monkeypatch.setattr("server.broker.delivery.attempts.SubscriberBuffer.is_attempt", lambda *_: True)
 
 

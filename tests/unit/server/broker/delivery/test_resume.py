@@ -325,6 +325,6 @@ def test_pending_messages_with_gaps_share_a_few_redelivery_deadlines_after_a_res
     leader.stop()
     leader.take()
     leader.restart()
-    assert len(leader.leadership.components.delivery.dispatchers[record.subscription_id].schedule) <= 4
+    assert len(leader.leadership.components.delivery.dispatchers[record.subscription_id].deadlines) <= 4
     leader.loop.move(2.1)
     assert leader.seqs("in") == [f"{seq}r1" for seq in range(1, 1001, 2)]

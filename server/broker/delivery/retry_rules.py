@@ -23,7 +23,7 @@ from server.broker.delivery.dead_lettering import DeadLettering
 from server.broker.delivery.pending import SUSPECT_AT, DeliveryHistory, PendingMessages, PendingState
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.promises import Promise, PromiseReason, Promises
-from server.broker.delivery.schedule import MERGE_NS, RANGE_MAX, SLACK_NS, Deadline, backoff_ns
+from server.broker.delivery.redelivery_deadlines import MERGE_NS, RANGE_MAX, SLACK_NS, Deadline, backoff_ns
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from server.broker.delivery.trials import Trials
 from server.broker.ingest.ack_windows import GroupWindow
@@ -48,7 +48,7 @@ class Retries:
     def __init__(self, dispatcher: DispatcherPort, inherited: InheritedMessages) -> None:
         context = dispatcher.context
         self._dispatcher = dispatcher
-        self._schedule = dispatcher.schedule
+        self._deadlines = dispatcher.deadlines
         self._window = dispatcher.window
         self._subscribers = dispatcher.subscribers
         self._probes = context.probes
@@ -95,7 +95,7 @@ class Retries:
                 continue
             if self._is_due(deadline, now_ns, later):
                 ready.append(deadline)
-        self._schedule.add_each(later)
+        self._deadlines.add_each(later)
 
         limit = self._dispatcher.limits.max_deliveries
         histories = self.pending.histories
@@ -104,7 +104,7 @@ class Retries:
             self.acquit(exhausted)
             kept, unread = self._dead_lettering.give_up(exhausted, now_ns)
             end = bisect_left(ready, (unread[0],)) if unread else len(ready)
-            self._schedule.add_each(ready[end:])  # an unread message may be redelivered, so none may overtake it
+            self._deadlines.add_each(ready[end:])  # an unread message may be redelivered, so none may overtake it
             given_up = set(exhausted).difference(kept)
             ready = [deadline for deadline in ready[:end] if deadline[0] not in given_up]
 
@@ -288,7 +288,7 @@ class Retries:
                 seq, _, _ = deadline
                 if self.pending.leave([seq], PendingState.UNCONFIRMED, PendingState.IN_FLIGHT):
                     restored.append(deadline)
-            self._schedule.add_each(restored)
+            self._deadlines.add_each(restored)
             yield
 
     def left(self, subscriber: Subscriber, *, is_clean: bool) -> None:
@@ -352,7 +352,7 @@ class Retries:
             self.pending.extended(history, now_ns)
             self.promises.set(seq, Promise(PromiseReason.IN_PROGRESS, due_ns, holder.record.ack_inbox))
         self._ensure_buffer(holder).note_working(seqs[0], self.pending.histories[seqs[0]], now_ns)
-        self._schedule.postpone(seqs, due_ns)
+        self._deadlines.postpone(seqs, due_ns)
 
     def reject(self, holder: Subscriber, seq: int, delay_ns: int, now_ns: int) -> None:
         """Count a NAK as an attempt, and make the message due after `delay_ns` unless that was its last (B462)."""
@@ -366,7 +366,7 @@ class Retries:
         self.promises.set(seq, Promise(PromiseReason.NAK, now_ns + delay_ns) if delay_ns else None)
 
         # Even a delayed message is due at once: `classify` then either applies the promise or gives the message up.
-        self._schedule.postpone([seq], now_ns)
+        self._deadlines.postpone([seq], now_ns)
 
     def _is_rejected(self, seq: int) -> bool:
         """Return whether the message's latest delivery ended in a NAK with a delay."""
@@ -394,7 +394,7 @@ class Retries:
         """Check again whether the DELAYED messages among `seqs` have to wait, in steps."""
         for start in range(0, len(seqs), RANGE_MAX):
             delayed = self.pending.leave(seqs[start : start + RANGE_MAX], PendingState.DELAYED, PendingState.DUE)
-            self._schedule.postpone(sorted(delayed), self._monotonic_ns())
+            self._deadlines.postpone(sorted(delayed), self._monotonic_ns())
             yield
 
 

@@ -2,7 +2,7 @@
 
 An unacknowledged message is due one ack wait after it was sent, and then one ack wait after each previous deadline
 (B260). Deadlines that were missed do not cause a burst of redeliveries (B264). Messages that are due within the next 15
-ms are sent together (B261). A queue group has one schedule, however many members share its messages (B441).
+ms are sent together (B261). A queue group has one heap, however many members share its messages (B441).
 """
 
 from array import array
@@ -54,7 +54,7 @@ def next_periodic_deadline(due_ns: int, ack_wait_ns: int, now_ns: int) -> int:
     return due_ns if due_ns > now_ns + SLACK_NS else now_ns + ack_wait_ns
 
 
-class Schedule:
+class RedeliveryDeadlines:
     """A heap of deadlines. Invariant: a pending message has at most one valid deadline.
 
     Acks, departures and cancellations do not modify entries (B251). Instead, a deadline is skipped if its slot no
