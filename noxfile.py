@@ -110,7 +110,7 @@ def deploy(session: nox.Session) -> None:
         session.run("promtool", "test", "rules", "deploy/monitoring/prometheus-rules-test.yml")
         session.run("promtool", "test", "rules", "deploy/monitoring/prometheus-rules-backup-test.yml")
         session.run("promtool", "test", "rules", "deploy/monitoring/prometheus-rules-backup-age-test.yml")
-    tests = session.posargs or ["-m", "not older_release", "tests/deploy"]
+    tests = session.posargs or ["tests/deploy"]
     session.run("timeout", "900", PYTHON, "-m", "pytest", "-q", "-n3", "--dist=loadfile", *tests, env={"PATH": path})
     require("promtool")
 

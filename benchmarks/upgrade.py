@@ -1,7 +1,7 @@
-"""Upgrades three nodes from a release under traffic and rolls them back, by the steps of docs/operate/upgrade.md.
+"""Upgrades three nodes from the last release under traffic and rolls them back, as in docs/operate/upgrade.md.
 
     tools/soak upgrade --gigabytes 4 --full 80
-    tools/soak upgrade --release 92c9f53 --only first,second,no_transfer
+    tools/soak upgrade --only late,paused
 
 Each scenario begins and ends with the old release on all nodes. A failure leaves the nodes' logs. It needs root.
 """
@@ -37,11 +37,7 @@ OVERHEAD_BYTES: Final = 400_000_000
 """The approximate space that the file system, the journal and the application's messages take."""
 
 SNAPSHOT_TEXTS: Final = ("snapshot transfer started", "did not provide a snapshot", "failed to write a snapshot")
-SCENARIOS: Final = {
-    NEWEST: ("order", "late", "paused"),
-    "92c9f53": ("order", "first", "second", "no_transfer", "paused"),
-}
-"""The scenarios for each old release. They differ because 0.9.0 catches up only through whole snapshots."""
+SCENARIOS: Final = ("order", "late", "paused")
 
 
 class Campaign:
@@ -52,7 +48,7 @@ class Campaign:
         loop.call(self._application.start(cluster.target().port), timeout_s=DEADLINE_S)
 
     def order(self) -> None:
-        """With 0.9.0, only the first node of an upgrade must return quickly, but every node of a rollback."""
+        """The first upgraded node becomes the leader, and the others return late. The rollback has no long outage."""
         cluster = self._cluster
         first, *others = cluster.leader_last()
         with self._step("upgrade a follower, and make it the leader"):
@@ -76,46 +72,6 @@ class Campaign:
                     self._outlast_log(name)
                     self._restart(server, name)
                     cluster.nodes[name].wait_for_log("copied the missing messages")
-
-    def first(self) -> None:
-        """The first node of an upgrade returns too late, and so does the first node of the rollback."""
-        cluster = self._cluster
-        first, *others = cluster.leader_last()
-        self._return_late(cluster.new, first)
-        with self._step("upgrade both other nodes at once"):
-            self._restart(cluster.new, *others)
-        first = cluster.leader_last()[0]
-        self._return_late(cluster.old, first)
-        with self._step("start the new release on that node again"):
-            self._restart(cluster.new, first)
-        with self._step("roll all nodes back at once"):
-            self._restart(cluster.old, *cluster.leader_last())
-
-    def second(self) -> None:
-        """The second node returns too late, while the old release still leads."""
-        cluster = self._cluster
-        first, second, _ = cluster.leader_last()
-        with self._step("upgrade a follower"):
-            self._restart(cluster.new, first)
-        self._return_late(cluster.new, second)
-        with self._step("make the first follower the leader"):
-            cluster.transfer(first)
-            cluster.wait_ready()
-        with self._step("roll both back"):
-            for name in (second, first):
-                self._restart(cluster.old, name)
-
-    def no_transfer(self) -> None:
-        """The second node returns too late, and the operator cannot transfer the leadership."""
-        cluster = self._cluster
-        first, second, leader = cluster.leader_last()
-        with self._step("upgrade a follower"):
-            self._restart(cluster.new, first)
-        self._return_late(cluster.new, second)
-        with self._step("upgrade the leader"):
-            self._restart(cluster.new, leader)
-        with self._step("roll all nodes back at once"):
-            self._restart(cluster.old, *cluster.leader_last())
 
     def paused(self) -> None:
         """Without traffic, a node can return late even if it and its leader run the old release."""
@@ -153,13 +109,6 @@ class Campaign:
     def _outlast_log(self, name: str) -> None:
         self._cluster.nodes[name].stop()
         self._loop.call(self._application.burst(), timeout_s=DEADLINE_S)
-
-    def _return_late(self, server: Streaming, name: str) -> None:
-        with self._step(f"start the {'new' if server is self._cluster.new else 'old'} release after a long outage"):
-            self._outlast_log(name)
-            self._cluster.launch(server, name)
-            self._cluster.wait(lambda: self._wants_snapshot(name), f"node {name} needs a whole snapshot")
-        print(self._cluster.admin("status").stdout)
 
     def _wants_snapshot(self, *names: str) -> bool:
         lines = [line for name in names for line in self._cluster.nodes[name].lines]
@@ -199,16 +148,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/soak upgrade", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--gigabytes", type=float, default=4.0, help="the old messages on each node (default: 4)")
     parser.add_argument("--full", type=int, default=80, help="how full the volumes are, in percent (default: 80)")
-    parser.add_argument("--release", choices=SCENARIOS, default=NEWEST, help=f"the old release (default: {NEWEST})")
-    names = sorted(set(itertools.chain(*SCENARIOS.values())))
-    parser.add_argument("--only", metavar="A,B", type=some_of(names), help=", ".join(names))
+    parser.add_argument("--only", metavar="A,B", type=some_of(SCENARIOS), help=", ".join(SCENARIOS))
     parser.add_argument("--old", type=Path, help="the bin directory of the old release (default: install it)")
     parser.add_argument("--new", type=Path, help="that of the new release (default: install the checkout)")
     options = parser.parse_args()
-    allowed = SCENARIOS[options.release]
-    scenarios = options.only or allowed
-    if not set(scenarios) <= set(allowed):
-        parser.error(f"--only: got {','.join(scenarios)}, allowed with {options.release}: {', '.join(allowed)}")
+    scenarios = options.only or SCENARIOS
     for name, low, high in (("gigabytes", 0.1, 1000), ("full", 1, 90)):
         if not low <= getattr(options, name) <= high:
             parser.error(f"--{name}: must be between {low} and {high}, got {getattr(options, name)}")
@@ -216,7 +160,7 @@ def main() -> int:
         parser.error(reason)
     contents = Contents(CHANNELS, round(options.gigabytes * 1e9 / CHANNELS / len(PAYLOAD)))
     with tempfile.TemporaryDirectory(prefix="upgrade-") as scratch:
-        old = options.old or install(Path(scratch, "old"), options.release)
+        old = options.old or install(Path(scratch, "old"), NEWEST)
         new = options.new or install(Path(scratch, "new"))
         images = [Path(scratch, f"node-{number}.img") for number in (1, 2, 3)]
         for image in images:

@@ -1,4 +1,4 @@
-"""What operators and release 0.9.0 see of a node that copies missing messages from the leader."""
+"""What operators see of a node that copies missing messages from the leader."""
 
 import asyncio
 import json
@@ -16,7 +16,6 @@ from tests.conformance.steps import Clients
 from tests.support.commands.admin_process import in_process
 from tests.support.disks.volumes import remount, volume
 from tests.support.monitoring.pages import fetch
-from tests.support.servers.releases import Release, former  # noqa: F401  a fixture
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
 
@@ -27,11 +26,7 @@ RESTORED = "done restoring from snapshot"
 
 
 @pytest.mark.spec("O980", "O982", "O983")
-@pytest.mark.parametrize("former", ["92c9f53"], indirect=True)
-async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_complete(
-    former: Release,  # noqa: F811
-    tmp_path: Path,
-) -> None:
+async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_complete(tmp_path: Path) -> None:
     """A small volume prevents the copy, and the test then flags the intact store."""
     nodes = ThreeNodes(options=("-cluster_trailing_logs", "5"), monitoring=True)
     node, backup = nodes["c"], str(tmp_path / "backup")
@@ -70,19 +65,10 @@ async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_com
             saved = in_process("backup", "--survivor", "--json", "--dir", str(node.directory), backup).document
             assert "store is incomplete" in saved["losses"][0]
 
-            node.fork_host = former.host
-            node.spawn()
-            assert await asyncio.to_thread(node.wait_end) == 1
-            assert "has format version 1001" in node.log
-
             remount(node.home, "size=256m")
-            node.fork_host = None
             node.spawn()
             await asyncio.to_thread(node.wait_for_log, RESTORED)
-            await asyncio.to_thread(node.stop)
-            node.fork_host = former.host
-            node.spawn()
-            await make_lead(nodes, client, node, b"former")
+            await make_lead(nodes, client, node, b"complete")
             assert [message.data for message in await read_all(client, "new", b"last")] == [BODY] * 70 + [b"last"]
 
     assert in_process("restore", backup, "--dir", str(tmp_path / "restored"), "--yes").status == 0

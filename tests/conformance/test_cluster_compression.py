@@ -1,9 +1,6 @@
-"""What release 0.10.0 does with a compressing leader, and with that leader's store."""
+"""Nodes with and without compression share a cluster."""
 
 import asyncio
-import os
-import subprocess
-import sys
 from pathlib import Path
 from random import Random
 
@@ -16,21 +13,12 @@ from store.lmdb.reading.check import check_file
 from tests.conformance.steps import Clients
 from tests.support.cluster.agreement import RECOVERY_S, all_follow, end_alike, leader_of
 from tests.support.commands.admin_process import in_process
-from tests.support.servers.releases import Release, former  # noqa: F401  a fixture
 from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 from tests.support.stores.compression import compressible_bytes, has_compressed_blocks
-from tests.unit.store.builders import opened
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("former", ["41da12d"], indirect=True)]
+pytestmark = pytest.mark.slow
 
 PAYLOADS = [b"<%d>" % seq * 20_000 for seq in range(1, 21)]
-
-RECEIVE_SNAPSHOT = """
-import pathlib, sys
-from store.lmdb.snapshots.snapshot import StoreIdentity, prepare_copy
-identity = StoreIdentity("test-cluster", "b", "i")
-prepare_copy(pathlib.Path(sys.argv[1]), identity, is_synced=False, keyring_of=lambda _: None)
-"""
 
 
 def scrub_until(node: ClusterNode, text: str) -> None:
@@ -40,9 +28,7 @@ def scrub_until(node: ClusterNode, text: str) -> None:
 
 @pytest.mark.spec("O1001")
 @pytest.mark.asyncio
-async def test_previous_release_heals_from_a_compressing_leader_but_refuses_its_store(
-    former: Release,  # noqa: F811
-) -> None:
+async def test_node_without_compression_heals_from_a_compressing_leader() -> None:
     with ThreeNodes(options=("-cluster_trailing_logs", "1", "-file_compress")) as nodes:
         member, compressing = await asyncio.to_thread(nodes.followers)
         async with Clients(nodes.url) as clients:
@@ -50,9 +36,7 @@ async def test_previous_release_heals_from_a_compressing_leader_but_refuses_its_
             for payload in PAYLOADS:
                 assert (await client.publish("kept", payload)).error == ""
             await all_follow(nodes, client.nats)
-        for node in (member, compressing):
-            node.fork_host = former.host
-            node.options = tuple(word for word in node.options if word != "-file_compress")
+        member.options = tuple(word for word in member.options if word != "-file_compress")
 
         member.kill()
         member.wipe()
@@ -74,36 +58,18 @@ async def test_previous_release_heals_from_a_compressing_leader_but_refuses_its_
         assert not records.may_have_compressed(read_meta(file.parent, layout.FORMAT_KEY))
 
         await asyncio.to_thread(compressing.stop)
-        file = compressing.directory / "store/data.mdb"
-        before = file.read_bytes()
-        assert PAYLOADS[1] not in before
-        compressing.spawn()
-        assert await asyncio.to_thread(compressing.wait_end) == 1
-        assert "has format version 2" in compressing.log
-        assert file.read_bytes() == before
-
-
-@pytest.mark.spec("O1001")
-def test_previous_release_refuses_a_whole_snapshot(former: Release, tmp_path: Path) -> None:  # noqa: F811
-    snapshot = tmp_path / "snapshot"
-    snapshot.mkdir()
-    with opened(tmp_path, is_compressing=True) as (store, _):
-        store.copy(snapshot)
-    command = [sys.executable, "-c", RECEIVE_SNAPSHOT, snapshot]
-    done = subprocess.run(command, env=os.environ | former.host.variables, capture_output=True, text=True, check=False)
-    assert "has format version 2" in done.stderr
+        assert PAYLOADS[1] not in (compressing.directory / "store/data.mdb").read_bytes()
 
 
 @pytest.mark.spec("O1001")
 @pytest.mark.asyncio
 @pytest.mark.timeout(300)
-async def test_mixed_nodes_stay_equal_through_kills_and_catch_ups(former: Release, tmp_path: Path) -> None:  # noqa: F811
+async def test_mixed_nodes_stay_equal_through_kills_and_catch_ups(tmp_path: Path) -> None:
     """Each node is killed while it leads, and catches up from the next one, which also serves all messages."""
     options = ("-cluster_trailing_logs", "1", "-cluster_allow_add_remove_node")
     nodes = ThreeNodes(options=options, is_patient=True, monitoring=True)
-    compressing, previous, plain = nodes.nodes.values()
+    compressing, plain, other_plain = nodes.nodes.values()
     compressing.options += ("-file_compress",)
-    previous.fork_host = former.host
     chance = Random(0)
     acked: list[bytes] = []
 
@@ -126,8 +92,8 @@ async def test_mixed_nodes_stay_equal_through_kills_and_catch_ups(former: Releas
                 assert (await replay.next()).data == payload
 
     with nodes:
-        await publish_through(previous)
-        for killed, successor in ((previous, compressing), (compressing, plain), (plain, previous)):
+        await publish_through(plain)
+        for killed, successor in ((plain, compressing), (compressing, other_plain), (other_plain, plain)):
             killed.kill()
             await publish_through(successor)
             await asyncio.to_thread(successor.wait_stored)

@@ -1,4 +1,4 @@
-"""The options, configuration keys, commands, endpoints, metrics and client API of earlier releases still exist."""
+"""The options, configuration keys, commands, endpoints, metrics and client API of the last release still exist."""
 
 import ast
 import asyncio
@@ -22,14 +22,10 @@ from server.config.file_keys import ADDRESS_KEYS, CHANNEL_KEYS, KEYS, OWN_KEYS, 
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import fetch, wait_page
+from tests.support.servers.releases import NEWEST
 from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
-RELEASED = [json.loads(path.read_text()) for path in Path(__file__).parent.glob("*/surface.json")]
-
-
-def released(kind: str) -> set[str]:
-    """Return the names of this kind that any release offered."""
-    return {name for surface in RELEASED for name in surface.get(kind, ())}
+RELEASED = json.loads((Path(__file__).parent / NEWEST / "surface.json").read_text())
 
 
 def keys() -> set[str]:
@@ -86,11 +82,11 @@ OFFERED: dict[str, Callable[[], set[str]]] = {
 
 @pytest.mark.parametrize("kind", OFFERED)
 def test_no_released_name_or_alias_is_removed(kind: str) -> None:
-    assert released(kind) - OFFERED[kind]() == set()
+    assert set(RELEASED[kind]) - OFFERED[kind]() == set()
 
 
 def test_released_modules_can_still_be_run() -> None:
-    assert [name for name in released("modules") if importlib.util.find_spec(name) is None] == []
+    assert [name for name in RELEASED["modules"] if importlib.util.find_spec(name) is None] == []
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:
@@ -143,11 +139,11 @@ async def test_endpoints_and_json_outputs_keep_their_released_fields() -> None:
     found = {}
     with ServerProcess(monitoring=True) as server:
         async with busy(server):
-            for path in released("pages"):
+            for path in RELEASED["pages"]:
                 found[path] = await asyncio.to_thread(read_page, server.monitoring_url + path)
-            for command in released("documents"):
+            for command in RELEASED["documents"]:
                 words = (*command.split(), "--json", "--monitor", server.monitoring_url)
                 done = await asyncio.to_thread(in_process, *words)
                 found[command] = set(fields(done.document))
-    had = [item for surface in RELEASED for item in (surface["pages"] | surface["documents"]).items()]
+    had = (RELEASED["pages"] | RELEASED["documents"]).items()
     assert [(name, gone) for name, all_of_it in had if (gone := set(all_of_it) - found[name])] == []

@@ -72,7 +72,6 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
         f"{CAMPAIGNS['campaign']} --rounds 1 --classes F{(*range(1, 17), 18)[n % 17]} --seed {n}"
         + " --groups" * (n // 17 % 2)
     ),
-    "releases": lambda _: "python -m pytest -q -m older_release tests/deploy",
     "docker": lambda _: "tools/checks/docker -k node_faults",
     "podman": lambda _: "tools/checks/containers -k rolling_upgrade_of_the_manual",
     "kubernetes": lambda _: "tools/checks/containers -k life_cycle_of_a_helm_release",
@@ -88,7 +87,6 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
 """The command for a round's seed. The first nine kinds need nothing but Python."""
 
 ON_REQUEST: Final = (
-    "releases",
     "docker",
     "podman",
     "kubernetes",

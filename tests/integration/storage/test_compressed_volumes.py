@@ -1,4 +1,4 @@
-"""Compression as an operator meets it: converting a store, rolling back, and working on volumes with little room."""
+"""Compression as an operator meets it: converting a store, and working on volumes with little room."""
 
 import asyncio
 import json
@@ -17,6 +17,8 @@ from server.config.model import Options
 from server.protocol import stan_pb2 as pb
 from server.storage.migrate.takeover import Takeover
 from store.files.room import NoRoomError
+from store.lmdb import layout, records
+from store.lmdb.environment import read_meta
 from store.original import sampling
 from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow
@@ -24,7 +26,6 @@ from tests.support.commands.admin_process import in_process, stan_admin
 from tests.support.disks.volumes import LOW_SPACE, MIB, remount, volume
 from tests.support.effort import sized
 from tests.support.original.store import OriginalStore, message
-from tests.support.servers.releases import Release, former  # noqa: F401  a fixture
 from tests.support.servers.server_process import REPOSITORY, ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 from tests.support.servers.warm_python import run
@@ -98,8 +99,7 @@ def contents(directory: Path) -> dict[Path, int]:
 
 
 @pytest.mark.spec("O1010")
-@pytest.mark.parametrize("former", ["41da12d"], indirect=True)
-async def test_store_is_compressed_gets_another_key_and_returns_to_0_10_0(tmp_path: Path, former: Release) -> None:  # noqa: F811
+async def test_store_is_compressed_gets_another_key_and_is_decompressed(tmp_path: Path) -> None:
     def size_after(*command: str) -> int:
         done = in_process(*command, "--dir", str(tmp_path), "--json", **{KEY_VARIABLE: "key"})
         return int(done.document["store_bytes"])
@@ -111,19 +111,12 @@ async def test_store_is_compressed_gets_another_key_and_returns_to_0_10_0(tmp_pa
         assert size_after(*command.split()) < 3 * MIB
     assert "key" in in_process("compact", "--dir", str(tmp_path)).err
 
-    old = ServerProcess(directory=tmp_path, environment=os.environ | {KEY_VARIABLE: "key"})
-    old.fork_host = former.host
-    old.spawn()
-    try:
-        old.wait_for_log("format version")
-    finally:
-        old.kill()
-
     estimate = size_after("compact", "--decompress", "--dry-run")
     assert size_after("compact", "--decompress") == pytest.approx(estimate, rel=0.1)
     assert b"article" not in (tmp_path / "store" / "data.mdb").read_bytes()
-    with old:
-        await check_served(old, payloads)
+    assert not records.may_have_compressed(read_meta(tmp_path / "store", layout.FORMAT_KEY))
+    with ServerProcess(directory=tmp_path, environment=os.environ | {KEY_VARIABLE: "key"}) as server:
+        await check_served(server, payloads)
 
 
 @pytest.mark.spec("O1010")

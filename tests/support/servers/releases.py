@@ -33,11 +33,9 @@ OLDER = (
 NEWEST = "6463e47"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
-RUN_IN_CI = ("1a748bf", "92c9f53", NEWEST)
-"""A release with a lower feature level, the last that catches up only through whole snapshots, and the newest.
-
-Only `tools/soak --only releases` starts the others.
-"""
+NEWEST_VERSION = "0.15.0"
+NEWEST_LEVEL = 6
+"""The version and the feature level that the nodes of the last release announce."""
 
 
 @dataclass(frozen=True, slots=True)
