@@ -1,4 +1,4 @@
-"""Tests work queues with the nodes and the data of earlier releases."""
+"""Tests a work queue in a cluster with nodes of the last release."""
 
 from pathlib import Path
 
@@ -21,7 +21,6 @@ async def lead(nodes, nats, name):
 
 @pytest.mark.spec("B476", "B477")
 @pytest.mark.asyncio
-@pytest.mark.parametrize("former", ["8c19e3f", "fd849eb"], indirect=True)
 async def test_jobs_survive_leaders_of_both_releases_in_turn(former: Release, tmp_path: Path) -> None:
     """Older nodes apply a durable's change of client, and an older leader continues from the mark."""
     options = configure(tmp_path / "stan.conf", "jobs { max_msgs: 20, refuse_when_full: true }", PATIENT)

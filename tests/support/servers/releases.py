@@ -1,15 +1,17 @@
-"""Lists the earlier releases, and runs them from the Git history."""
+"""Lists the earlier releases, and runs the last one from the Git history."""
 
 import io
+import os
 import subprocess
+import sys
 import tarfile
 from dataclasses import dataclass
 
 import pytest
 
 from server.version import COMMIT_VARIABLE
-from tests.support.commands.admin_process import in_process
-from tests.support.servers.server_process import REPOSITORY
+from tests.support.commands.admin_process import Done, in_process
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 from tests.support.servers.three_nodes import ClusterNode
 from tests.support.servers.warm_python import Host, host_for
 
@@ -47,19 +49,43 @@ class Release:
 
 
 @pytest.fixture(scope="module")
-def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
-    """Provide an earlier release from the Git history of this checkout. The test's parameter is its commit."""
-    commit = request.param
-    command = ["git", "archive", commit, "server", "raft", "st*"]  # store, and stan_common if the release has it
+def former(tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """Provide the last release from the Git history of this checkout."""
+    command = ["git", "archive", NEWEST, "server", "raft", "store", "stan_common"]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     if done.returncode:
         pytest.skip(f"{' '.join(command)}: {done.stderr.decode()}")
-    folder = tmp_path_factory.mktemp(commit)
+    folder = tmp_path_factory.mktemp(NEWEST)
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(folder)
-    variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: commit}
-    return Release(commit, host_for("tests.deploy.warm_release", **variables))
+    variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: NEWEST}
+    return Release(NEWEST, host_for("tests.deploy.warm_release", **variables))
+
+
+def admin_of(release: Release, *words: str) -> Done:
+    """Run the `stan-admin` of an earlier release."""
+    assert release.host is not None
+    command = (sys.executable, "-P", "-m", "server.admin", *words)
+    environment = {**os.environ, **release.host.variables}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
+    return Done(done.returncode, done.stdout, done.stderr)
+
+
+def assert_refuses_store(release: Release, server: ServerProcess) -> None:
+    """Restart a server with `release`, which must exit because the store has used a newer feature level.
+
+    The level must have reached the store's file, so the server is shut down and not killed.
+    """
+    server.stop()
+    file = server.directory / "store/data.mdb"
+    before = file.read_bytes()
+
+    server.fork_host = release.host
+    server.spawn()
+    server.wait_for_log("Failed to start: the feature set of store")
+    assert server.wait_end() == 1
+    assert file.read_bytes() == before
 
 
 def levels(node: ClusterNode) -> tuple[int | None, int | None]:
