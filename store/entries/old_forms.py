@@ -1,7 +1,7 @@
 """The forms in which SetMark and RecordGroupToken are logged below feature level 5. Pure.
 
 SetMark flags a client that may have lost subscriptions. RecordGroupToken stores another cluster group's random token.
-Release 0.5.0 has neither operation, and logs the same changes as extra fields of two others:
+An old form logs the same change as extra fields of another operation:
 
 | operation | old form |
 |---|---|
@@ -9,7 +9,7 @@ Release 0.5.0 has neither operation, and logs the same changes as extra fields o
 | RecordGroupToken | a repetition of the log's InitCluster, with `other_group` and `other_token` |
 
 The old forms must stay readable, because journals contain them, and a leader of 0.15.0 writes them (O696).
-Releases before 0.5.0 apply them without effect, so their nodes lack the marks and tokens. That is tolerable only
+A store from before 0.5.0 may lack the marks and tokens of entries that it has applied. That is tolerable only
 because no operation's result depends on either. Do not add another form: give a new meaning a new operation.
 """
 
@@ -36,7 +36,7 @@ class OldRecordGroupToken(RecordGroupToken):
     level: ClassVar[int] = InitCluster.level
     cluster_id: str
     ack_inbox_token: str
-    """The token from this log's InitCluster. Release 0.5.0 refuses a repetition with another token or cluster ID."""
+    """The token from this log's InitCluster. The old form repeats it, together with the cluster ID."""
 
 
 MEANINGS: Final = {OldSetMark: SetMark, OldRecordGroupToken: RecordGroupToken}

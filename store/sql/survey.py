@@ -1,6 +1,6 @@
 """Finds each channel's messages and their total size, usually with two index lookups (O861, O862).
 
-The original, an earlier release or an operator may have changed the rows without updating a channel's record, and the
+The original, an old writer or an operator may have changed the rows without updating a channel's record, and the
 original can reuse a channel's ID. So each part of the record is used only if the rows confirm it:
 
 - If the first and last message are the recorded ones, no rows are counted.

@@ -65,7 +65,7 @@ store:
   limits: {}
   file:
     path: /data/stan/store
-    # Compress new messages. Releases up to 0.10.0 then refuse the volume, until `stan-admin compact` has converted it back.
+    # Compress new messages.
     compress: false
     options: {}
   # Create the tables first: see docs/operate/sql.md. Only the nodes of a cluster also need volumes, for their journals.

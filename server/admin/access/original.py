@@ -21,7 +21,7 @@ _NEVER_REPORTED: Final = "disk space, load, lost messages, its connection to NAT
 _NOT_REPORTED_BY_ROLE: Final = {
     "Leader": ", whether its followers are up and up to date",
     "Follower": ", whether it has a leader and is up to date",
-    "CLUSTERED": ", its role, whether it has a leader and is up to date",  # releases before 0.14.0 report no role
+    "CLUSTERED": ", its role, whether it has a leader and is up to date",  # its releases before 0.14.0 have no role
     "FT_STANDBY": ", whether another server is active",
 }
 
@@ -85,7 +85,7 @@ def convert_channel(channel: Document) -> Document:
         if name := subscription.get("queue_name"):
             positions[name] = max(positions[name], subscription["last_sent"])
     converted = [
-        {"client_id": "", "is_offline": False}  # missing before releases 0.7.0 and 0.6.0
+        {"client_id": "", "is_offline": False}  # missing before the original's 0.7.0 and 0.6.0
         | subscription
         | {"last_sent": positions.get(subscription.get("queue_name"), subscription["last_sent"])}
         for subscription in subscriptions

@@ -3,8 +3,8 @@
 Each either raises RequestError and changes nothing, or calls `done` with the result of its log entry. Every node logs
 those that remove messages or positions, with their `requester` (O933). The text for that is the entry's *note*.
 
-The log has no dedicated operations for durables, because nodes of earlier releases could not apply them. Each change is
-therefore composed of ordinary client operations in a single entry. If the durable's client is not connected, the same
+The log has no dedicated operations for durables, so their administration needs no feature level. Each change is
+composed of ordinary client operations in a single entry. If the durable's client is not connected, the same
 entry connects and closes a temporary client with its ID, so that client is never visible.
 """
 

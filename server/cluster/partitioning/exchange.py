@@ -218,7 +218,7 @@ class ChannelListExchange:
                 f"ignoring a conflict reported for channel {_shown(channel)}, which this server does not have"
             )
         if server_id.startswith(CLUSTER_GROUP) and self._channels.has_moved_here(channel):
-            # That group runs an earlier release and was restored. It exits when this one objects to its own list.
+            # That group's copy is stale, as after a restore. It exits when this one objects to its own list.
             raise ValueError(f"server {_shown(server_id)} does not know that channel {_shown(channel)} has moved here")
         text = f"channel {_shown(channel)} causes conflict with channels on server {_shown(server_id)}"
         self._fail(PartitioningError(text))

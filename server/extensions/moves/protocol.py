@@ -14,7 +14,7 @@ from store.machine.owners import assigned_epoch
 from store.machine.state import State
 
 VERSION: Final = 1
-"""The version of the protocol. Releases before 0.4.0 use another protocol, on other subjects."""
+"""The version of the protocol between a donor and a recipient."""
 
 
 class MoveId(NamedTuple):

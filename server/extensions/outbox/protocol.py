@@ -30,8 +30,7 @@ ENVELOPE_BYTES: Final = 64
 AUTHOR_KEY: Final = "outbox"
 """The extension state key under which an outbox records the leadership that appended its messages.
 
-Writing it also marks its feature level as used. An older release, which would apply limits to the outbox and never
-forward it, then refuses the data.
+Writing it also marks its feature level as used.
 """
 
 

@@ -200,6 +200,6 @@ class Survey:
         for refusal, counter in self._source.refusals():
             if count := counter.recent(now_ns):
                 is_full = refusal.kind == "publishes_refused" and refusal.reason == FULL_CHANNEL
-                # Release 0.6.0 would advise a higher max_channels for any `publishes_refused` that is reported to it.
+                # The advice for `publishes_refused` is a higher max_channels, which does not help a full channel.
                 kind = "channel_full" if is_full else refusal.kind
                 worst[kind].add(RecentLoss(kind, refusal.channel, "", count, refusal.reason))
