@@ -243,7 +243,7 @@ class SpaceGuard:
         unsent = COPIES * self.waiting_bytes()  # the followers' reports do not include these publishes yet
         rooms = {raft.member: self._storage_space.spare_bytes(is_fresh=True)}
         for member, info in raft.peer_infos().items():
-            room = reported_room_bytes(info.room_mib, info.headroom_mib)
+            room = reported_room_bytes(info.room_mib)
             if room is not None and raft.configuration is not None and member in raft.configuration.members:
                 rooms[member] = max(room - unsent, 0)
 

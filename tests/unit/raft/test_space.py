@@ -87,12 +87,12 @@ def test_cluster_headroom_is_that_of_the_best_reachable_quorum(known, mib):
 @pytest.mark.spec("O616")
 @pytest.mark.parametrize("mib", [0, 1, 127, 1001, 100_001])
 def test_reported_room_is_close_to_the_real_one_at_any_size(mib):
-    assert 0.98 * (mib << 20) <= reported_room_bytes(room_mib(mib << 20), 0) <= mib << 20
+    assert 0.98 * (mib << 20) <= reported_room_bytes(room_mib(mib << 20)) <= mib << 20
 
 
 @pytest.mark.spec("O616")
-def test_member_of_an_earlier_release_lacks_room_only_when_its_headroom_runs_out():
-    assert [reported_room_bytes(0, headroom) for headroom in (0, 100, 8)] == [None, None, 0]
+def test_room_is_unknown_until_a_member_reports_it():
+    assert reported_room_bytes(0) is None
 
 
 @pytest.mark.spec("O962")
