@@ -20,9 +20,6 @@ from .links import Carrier, Links
 
 logger = logging.getLogger(__name__)
 
-RELEASE: Final = "1"
-"""Version of the protocol between nodes. Each node includes it in the status that it announces."""
-
 UNREACHABLE_S: Final = 10.0
 """Time in seconds after which a warning is logged about an unreachable member (O415)."""
 
@@ -40,6 +37,7 @@ class Network:
     """Returns a hash of the settings that should be equal on all members. Hellos carry it, to reveal a mismatch."""
     yields_settings: Callable[[], bool]
     """Returns `NodeInfo.yields_settings`, which must change only together with the digest."""
+    release: str
     feature_level: int
     copies_messages: bool
     accepts_level: Callable[[int], bool]
@@ -90,7 +88,7 @@ class Peers:
         self._yields_settings = network.yields_settings
         self._accepts_level = network.accepts_level
         self._info = NodeInfo(
-            release=RELEASE, feature_level=network.feature_level, copies_messages=network.copies_messages
+            release=network.release, feature_level=network.feature_level, copies_messages=network.copies_messages
         )
         self._ignored: set[Member] = set()
         self._down_since: dict[Member, float] = {}  # infinity once the warning has been logged

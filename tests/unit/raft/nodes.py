@@ -237,6 +237,7 @@ class Machine:
                 new_session=new_session,
                 settings_digest=lambda: 0,
                 yields_settings=lambda: False,
+                release="1.2.3",
                 feature_level=0,
                 copies_messages=False,
                 accepts_level=lambda _level: True,

@@ -31,6 +31,7 @@ class Side:
                 carrier=self,
                 new_session=lambda: next(SESSIONS),
                 settings_digest=lambda: self.settings_digest,
+                release="1.2.3",
                 feature_level=level,
                 accepts_level=lambda announced: announced >= self.level_min,
                 yields_settings=lambda: False,
@@ -148,9 +149,7 @@ def test_node_without_a_configuration_sends_hellos_to_its_peer_list(sides):
         side.peers.set_hello_targets(["a", "b"], 5)
         side.configure(None, is_new=True)
     run(sides, 1)
-    assert first.peers.peer_infos() == {
-        member("b"): NodeInfo(is_fresh=True, peers_digest=5, release=first.peers.peer_infos()[member("b")].release)
-    }
+    assert first.peers.peer_infos() == {member("b"): NodeInfo(is_fresh=True, peers_digest=5, release="1.2.3")}
 
 
 def test_node_that_is_being_added_gets_hellos(sides):
