@@ -29,6 +29,8 @@ EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "TEST_ORIGINAL_SERVER is not 
 
 SLOW_DIRECTORIES = (
     "tests/integration/",
+    "tests/upgrades/",
+    "tests/python_client/",
     "tests/deploy/",
     "tests/containers/",
     "tests/machines/",

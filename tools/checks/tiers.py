@@ -30,7 +30,15 @@ STATIC: Final = (
     Step("types", (*PYTHON, "mypy")),
 )
 
-OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "tests/machines", "tests/environments")
+OWN_STEPS: Final = (
+    "tests/integration",
+    "tests/upgrades",
+    "tests/python_client",
+    "tests/deploy",
+    "tests/containers",
+    "tests/machines",
+    "tests/environments",
+)
 """The directories without quick tests."""
 
 UNDER_COVERAGE: Final = tuple(path for paths in TESTS.values() for path in paths if path.startswith("tests/unit/"))
@@ -146,6 +154,8 @@ def full_steps() -> list[Step]:
         Step("sanitizers", nox_session("sanitizers"), slots=0),
         Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
         Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
+        Step("upgrades", (*PYTEST, "tests/upgrades")),
+        Step("python-client", (*PYTEST, "tests/python_client")),
         Step("deploy", nox_session("deploy"), slots=2, is_optional=True),
         Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
         Step("environment", (*PYTEST, *campaign, *IN_ENVIRONMENT), environment, slots=2),

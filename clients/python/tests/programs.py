@@ -1,7 +1,7 @@
 """Programs that run under both asyncio-nats-streaming and this client. Usage: python programs.py NATS_URL
 
 All programs run concurrently, each with its own connections and channel. The output is a JSON object with the result of
-each. The server's tests/deploy/test_python_client_differences.py compares the results of the two libraries.
+each. The server's tests/python_client/test_python_client_differences.py compares the two libraries' results.
 """
 
 import asyncio

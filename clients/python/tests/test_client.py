@@ -1,7 +1,7 @@
 """Tests the client against the real server at STAN_URL.
 
 The first tests reimplement the documented examples of asyncio-nats-streaming. The server's
-tests/deploy/test_python_client.py runs this file on several Python versions.
+tests/python_client/test_python_client.py runs this file on several Python versions.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""Tests `stan.testing` with the real server. The server's tests/deploy/test_python_client_testing.py runs this file."""
+"""Tests `stan.testing` with the real server.
+
+The server's tests/python_client/test_python_client_testing.py runs this file.
+"""
 
 import asyncio
 import json

@@ -60,7 +60,7 @@ def former(tmp_path_factory: pytest.TempPathFactory) -> Release:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(folder)
     variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: NEWEST}
-    return Release(NEWEST, host_for("tests.deploy.warm_release", **variables))
+    return Release(NEWEST, host_for("tests.support.servers.warm_release", **variables))
 
 
 def admin_of(release: Release, *words: str) -> Done:
