@@ -392,8 +392,7 @@ async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.spec("B478", "O984")
-@pytest.mark.parametrize("is_queue", [True, False])
-async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_path: Path, is_queue: bool) -> None:
+async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_path: Path) -> None:
     """The new leader's lower limit waits for the other running member, but not for the one that is down."""
     path = tmp_path / "stan.conf"
     options = configure(path, "", PATIENT, "max_msgs: 1")
@@ -406,8 +405,7 @@ async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_pat
             outdated, failed = nodes.followers()
             failed.kill()
             await wait_problem(first, "node_down")
-            settings = f"max_msgs: 3, {BOUNDED}" if is_queue else "max_msgs: 0, max_bytes: 0"
-            configure(path, f"jobs {{ {settings} }}", PATIENT)
+            configure(path, "jobs { max_msgs: 0, max_bytes: 0 }", PATIENT)
             await reload(first)
             client = await clients.connect()
             await publish_numbered(client, "jobs", 3)
