@@ -114,6 +114,18 @@ def test_notes_list_the_route_settings_that_the_chart_cannot_apply() -> None:
 
 
 @pytest.mark.spec("O1118")
+def test_pod_names_its_cluster_for_commands_that_do_not_use_the_configuration_file() -> None:
+    """stan-admin ignores the file if --server names another NATS server, or if the file cannot be read."""
+
+    def cluster_ids(stan: dict[str, object]) -> list[str]:
+        variables = pod_spec(render({"stan": stan}))["containers"][0]["env"]
+        return [one["value"] for one in variables if one["name"] == "STAN_CLUSTER"]
+
+    assert cluster_ids({"clusterID": "orders"}) == ["orders"]
+    assert cluster_ids({"config": {"cluster_id": "other"}}) == []
+
+
+@pytest.mark.spec("O1118")
 def test_operators_own_variable_is_not_repeated() -> None:
     """Server-side apply rejects two variables with one name."""
     own = {"name": "STAN_SERVER_CONFIG", "value": "mine"}

@@ -74,9 +74,15 @@ securityContext:
 {{- end }}
 {{- end -}}
 
-{{/* The variable with which stan-admin finds the pod's server, unless `env` sets it. */}}
+{{/*
+The variables with which stan-admin finds the pod's server, unless `env` sets them. It needs STAN_CLUSTER when it does not use the file, as with
+another NATS server in --server. That variable is left out if stan.config overrides the cluster ID.
+*/}}
 {{- define "stan.adminEnv" -}}
 {{- $variables := dict "STAN_SERVER_CONFIG" "/etc/stan-config/stan.conf" -}}
+{{- if not (pick (.Values.stan.config | default dict) "id" "cid" "cluster_id") -}}
+{{- $_ := set $variables "STAN_CLUSTER" (.Values.stan.clusterID | default (include "stan.name" .)) -}}
+{{- end -}}
 {{- range .Values.env -}}{{- $variables = omit $variables .name -}}{{- end -}}
 {{- range $name, $value := $variables }}
 - name: {{ $name }}
