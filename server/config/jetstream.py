@@ -58,6 +58,11 @@ class JetStreamOptions(Frozen):
     def is_used(self) -> bool:
         return bool(self.mirror or self.source)
 
+    @property
+    def has_prefix(self) -> bool:
+        """Whether the configuration sets `prefix`, even to the empty string."""
+        return "prefix" in self.model_fields_set
+
     def sources(self) -> dict[str, str]:
         """Return the name of each source's stream, by channel."""
         return dict(entry.split("=", 1) for entry in self.source_without_subjects())

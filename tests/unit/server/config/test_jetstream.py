@@ -106,3 +106,9 @@ def test_subject_of_a_source_follows_the_first_slash() -> None:
 def test_a_source_that_a_later_entry_overrides_is_reported() -> None:
     (warning,) = JetStreamOptions(source=("a=A", "a=B", "b=B", "b=B")).warnings()
     assert warning.startswith('Entry "a=A" of source is ignored')
+
+
+@pytest.mark.parametrize(("setting", "has_prefix"), [("", False), ('prefix: ""', True), ('prefix: "js."', True)])
+def test_an_empty_prefix_differs_from_none(tmp_path: Path, setting: str, *, has_prefix: bool) -> None:
+    found = evaluated(tmp_path, f"streaming {{ jetstream {{ mirror: [a]\n{setting} }} }}")
+    assert found.options.jetstream.has_prefix is has_prefix
