@@ -23,6 +23,8 @@ class BridgeStatus(Reply):
     """The number of messages that have not been copied yet. None until a source has learnt its stream's state."""
     trouble: str
     """The error that currently prevents copying, or "" if copying works."""
+    warning: str = ""
+    """A problem that does not stop copying, or ""."""
     offset: int = 0
     """A mirrored message's sequence in the stream minus its sequence in the channel. It is 0 for a source."""
     lost: int = 0
