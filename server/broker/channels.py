@@ -27,6 +27,7 @@ from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import (
     CreateChannel,
     DeleteChannel,
+    MoveMark,
     ReceiveChannel,
 )
 from store.machine.state import Channel, Refusal, Result, State
@@ -35,10 +36,19 @@ logger = logging.getLogger(__name__)
 
 
 class Uncopied(NamedTuple):
-    """The stream that a channel is mirrored to, and the channel's first sequence not known to have arrived there."""
+    """How far a channel is copied to the stream that it is mirrored to."""
 
     destination: str = ""
+    """The name of the stream, or "" if the channel has no mirror."""
     first_seq: int = 0
+    """The channel's first sequence whose arrival JetStream has not confirmed."""
+    first_unsynced: int = 0
+    """The first sequence whose copy may not be on disk. A work queue refuses publishes rather than remove it."""
+    first_recent: int = 0
+    """The first sequence whose copy may still await JetStream's own periodic fsync, or 0 if none does.
+
+    `remove_acked` keeps these messages, but like those that `min_age` keeps, they are removed when the queue is full.
+    """
 
 
 class ChannelBridge:
@@ -49,6 +59,14 @@ class ChannelBridge:
 
     def uncopied(self, _channel: Channel, /) -> Uncopied:
         return Uncopied()
+
+    def safe_to(self, _channel: Channel, _mark: MoveMark, /) -> int:
+        """Return the sequence up to which the stream of a moved durable has the channel's messages safely, or 0."""
+        return 0
+
+    def consumer_problem(self, _durable_id: int, /) -> str:
+        """Return what is wrong with the consumer of a moved durable, or "" if it was checked and exists."""
+        return "the channel has no mirror or source"
 
     def is_behind(self, _channel: Channel, /) -> bool:
         """Return whether the channel's mirror may be lagging, which delays deletion for `max_inactivity` (O727)."""

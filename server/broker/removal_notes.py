@@ -54,7 +54,9 @@ def is_of_inactivity(note: str) -> bool:
     return note.endswith(" reason=max_inactivity")
 
 
-def of_consumer(channel: Channel, record: Subscription | QueueGroup, action: str, cause: Cause, **details: int) -> str:
+def of_consumer(
+    channel: Channel, record: Subscription | QueueGroup, action: str, cause: Cause, **details: int | str
+) -> str:
     """Describe an action on a subscription or a queue group."""
     owner = {"group": record.name} if isinstance(record, QueueGroup) else {"client": record.client_id}
     return describe(channel, action, cause, durable=record.durable_name, **owner, **details)

@@ -5,6 +5,7 @@ subscription that is being registered does. An ending subscription is identified
 durable keeps its ID but gets a new ack inbox.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain
@@ -44,6 +45,8 @@ class UnappliedChanges:
     """The unapplied Subscribe operations of each durable and queue group, in order."""
     _ending: dict[str, bool] = field(default_factory=dict)
     """The ack inboxes of the ending subscriptions. The value is False for one that stays as an offline durable."""
+    _marking: Counter[int] = field(default_factory=Counter)
+    """The number of unapplied MarkDurable operations, by the ID of their durable."""
     _next_id: int = 0
     """The ID after the last one that this leader has reserved for a subscription."""
 
@@ -96,6 +99,15 @@ class UnappliedChanges:
     def ended(self, ack_inbox: str) -> None:
         """Stop tracking a proposed unsubscribe or close, once it is applied, refused or lost in a failover."""
         del self._ending[ack_inbox]
+
+    def begin_marking(self, durable_id: int) -> None:
+        """Track a proposed MarkDurable operation until `finish_marking` is called."""
+        self._marking[durable_id] += 1
+
+    def finish_marking(self, durable_id: int) -> None:
+        self._marking[durable_id] -= 1
+        if not self._marking[durable_id]:
+            del self._marking[durable_id]
 
     # ---- clients
 
@@ -208,6 +220,13 @@ class UnappliedChanges:
             return None
         is_being_removed = self._ending.get(durable.ack_inbox)
         return None if is_being_removed else durable
+
+    def may_change_mark(self, durable: Subscription | QueueGroup) -> bool:
+        """Return whether an unapplied operation resumes a moved durable, or replaces or clears its mark."""
+        if isinstance(durable, QueueGroup):
+            key = (durable.channel_id, durable.durable_name, durable.name)
+            return durable.group_id in self._marking or key in self._by_key
+        return durable.subscription_id in self._marking or _key(durable) in self._by_key
 
     def is_offline(self, key: GroupKey) -> bool:
         """Return whether the durable queue group exists without members.

@@ -371,6 +371,42 @@ class SetActiveMember:
 
 
 @dataclass(frozen=True, slots=True)
+class MoveMark:
+    """Records that a durable has moved to a JetStream consumer, and what is needed to recreate that consumer."""
+
+    stream: str
+    consumer: str
+    stream_seq: int
+    """The stream sequence at which the consumer starts."""
+    offset: int
+    """A message's stream sequence minus its channel sequence, at the time of the move. It may be negative."""
+    stream_time_ns: int
+    """JetStream's clock when the stream had been compared with the channel."""
+    accepted_to: int
+    """The last channel sequence whose absence from the stream the operator has accepted, or 0."""
+    keeps_jobs: bool
+    """Whether a work queue keeps the durable's jobs, so that the move can be rolled back."""
+
+
+@dataclass(frozen=True, slots=True)
+class MarkDurable:
+    """Set or clear the mark that shows an offline durable as moved to a JetStream consumer (O1280)."""
+
+    level: ClassVar[int] = 7
+    durable_id: int
+    """The ID of a queue group or, if there is none with this ID, of a plain subscription."""
+    offline_since_ns: int
+    """When the durable went offline. The operation is refused if the durable has been online since."""
+    mark: MoveMark | None
+    """The new mark. None clears it."""
+    first_seq_max: int
+    """If this is not 0, the operation is refused if the channel begins at a higher sequence.
+
+    Clearing a mark under that condition also acknowledges the messages that the channel has removed.
+    """
+
+
+@dataclass(frozen=True, slots=True)
 class CleanStop:
     """Record that a stopping leader has logged every delivery and ack, so the next leader knows what was sent."""
 
@@ -418,6 +454,7 @@ Operation = (
     | GroupProgress
     | SetDelays
     | SetActiveMember
+    | MarkDurable
     | CleanStop
     | BeginLeadership
 )

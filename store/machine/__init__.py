@@ -6,6 +6,7 @@ handlers are grouped by subject:
 - `cluster`: the cluster's identity and changes of leadership
 - `channels`, `messages`, `limits`: channels, publishing and retention
 - `clients`, `subscriptions`, `queue_groups`: subscribers and their positions
+- `moved_durables`: the marks of durables that have moved to JetStream
 - `channel_moves`: moving a channel to another cluster group
 - `extension_state`: the values that extensions keep with a channel
 

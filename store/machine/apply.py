@@ -20,6 +20,7 @@ from store.machine import (  # noqa: F401  importing a module registers its hand
     extension_state,
     limits,
     messages,
+    moved_durables,
     owners,
     queue_groups,
     subscriptions,

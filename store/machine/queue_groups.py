@@ -55,6 +55,7 @@ def assign_slot(state: State, group: QueueGroup, member: Subscription) -> None:
         group.holders.assign_all(member.slot)
         group.last_member = FormerMember()
         group.peak_in_flight = 0
+        group.moved = None
         state.changes.groups.add(group.group_id)
         state.changes.group_progress.add(group.group_id)
 

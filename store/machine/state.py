@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from store.entries.holders import Holders
-from store.entries.operations import Limits, Subscribe
+from store.entries.operations import Limits, MoveMark, Subscribe
 from store.entries.ranges import Ranges
 from store.entries.tallies import Delays, Tallies
 from store.machine.closed_connections import ClosedConnections, digest
@@ -201,6 +201,8 @@ class Subscription:
     """When pending messages are due for redelivery, as set by `SetDelays`. Empty for a queue member."""
     is_active: bool = False
     """Whether this queue member receives all messages of its queue group, if the channel has `single_active`."""
+    moved: MoveMark | None = None
+    """The JetStream consumer to which the durable has moved, or None. Invariant: only an offline durable has one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,6 +250,8 @@ class QueueGroup:
 
     It is sampled when one of several members leaves. A JetStream consumer that replaces the group gets it as its limit.
     """
+    moved: MoveMark | None = None
+    """The JetStream consumer to which the queue group has moved, or None. Invariant: it then has no members."""
     max_in_flight: int = 0
     """The sum of the members' `max_in_flight`. Not persisted."""
     members: dict[int, Subscription] = field(default_factory=dict)

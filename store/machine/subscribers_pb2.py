@@ -22,9 +22,10 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from store.entries import entry_pb2 as store_dot_entries_dot_entry__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fstore/machine/subscribers.proto\x12\x11nss.store.machine\"\x86\x01\n\x06\x43lient\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63onn_id\x18\x02 \x01(\x0c\x12\x17\n\x0fheartbeat_inbox\x18\x03 \x01(\t\x12\x10\n\x08protocol\x18\x04 \x01(\x03\x12\x17\n\x0fping_interval_s\x18\x05 \x01(\x03\x12\x14\n\x0cping_max_out\x18\x06 \x01(\x03\"-\n\nClientView\x12\x0e\n\x06\x63losed\x18\x01 \x01(\x0c\x12\x0f\n\x07\x63lients\x18\x02 \x03(\x0c\"\xd3\x02\n\x0cSubscription\x12\x12\n\nchannel_id\x18\x01 \x01(\x04\x12\x11\n\tclient_id\x18\x02 \x01(\t\x12\r\n\x05inbox\x18\x03 \x01(\t\x12\x11\n\tack_inbox\x18\x04 \x01(\t\x12\x14\n\x0c\x64urable_name\x18\x05 \x01(\t\x12\x13\n\x0bqueue_group\x18\x06 \x01(\t\x12\x15\n\rmax_in_flight\x18\x07 \x01(\x04\x12\x12\n\nack_wait_s\x18\x08 \x01(\x04\x12\x11\n\tis_online\x18\t \x01(\x08\x12\x15\n\rmaybe_sent_to\x18\n \x01(\x04\x12\x10\n\x08group_id\x18\x0b \x01(\x04\x12\x0c\n\x04slot\x18\x0c \x01(\x04\x12\x0f\n\x07tallies\x18\r \x01(\x0c\x12\x0c\n\x04lost\x18\x0e \x01(\x04\x12\x18\n\x10offline_since_ns\x18\x0f \x01(\x03\x12\x0e\n\x06\x64\x65lays\x18\x10 \x01(\x0c\x12\x11\n\tis_active\x18\x11 \x01(\x08\"\xd3\x01\n\x05Group\x12\x12\n\nchannel_id\x18\x01 \x01(\x04\x12\x14\n\x0c\x64urable_name\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x15\n\rmaybe_sent_to\x18\x04 \x01(\x04\x12\x34\n\x0blast_member\x18\x05 \x01(\x0b\x32\x1f.nss.store.machine.FormerMember\x12\x0f\n\x07tallies\x18\x06 \x01(\x0c\x12\x0c\n\x04lost\x18\x07 \x01(\x04\x12\x16\n\x0epeak_in_flight\x18\x08 \x01(\x04\x12\x0e\n\x06\x64\x65lays\x18\t \x01(\x0c\"\x88\x01\n\x0c\x46ormerMember\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\r\n\x05inbox\x18\x02 \x01(\t\x12\x11\n\tack_inbox\x18\x03 \x01(\t\x12\x15\n\rmax_in_flight\x18\x04 \x01(\x04\x12\x12\n\nack_wait_s\x18\x05 \x01(\x04\x12\x18\n\x10offline_since_ns\x18\x06 \x01(\x03\"\x92\x01\n\x0e\x45xtensionState\x12<\n\x06\x62y_key\x18\x01 \x03(\x0b\x32,.nss.store.machine.ExtensionState.ByKeyEntry\x12\x14\n\x0c\x64\x65leted_name\x18\x02 \x01(\t\x1a,\n\nByKeyEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"\xef\x02\n\x08Handover\x12\x0f\n\x07\x63lients\x18\x01 \x03(\x0c\x12\x32\n\x06groups\x18\x02 \x03(\x0b\x32\".nss.store.machine.Handover.Record\x12\x39\n\rsubscriptions\x18\x03 \x03(\x0b\x32\".nss.store.machine.Handover.Record\x12\x17\n\x0f\x65xtension_state\x18\x04 \x01(\x0c\x1a\xc9\x01\n\x06Record\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x0c\x12\x10\n\x08progress\x18\x03 \x01(\x0c\x12S\n\x11redelivery_counts\x18\x04 \x03(\x0b\x32\x38.nss.store.machine.Handover.Record.RedeliveryCountsEntry\x1a\x37\n\x15RedeliveryCountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fstore/machine/subscribers.proto\x12\x11nss.store.machine\x1a\x19store/entries/entry.proto\"\x86\x01\n\x06\x43lient\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63onn_id\x18\x02 \x01(\x0c\x12\x17\n\x0fheartbeat_inbox\x18\x03 \x01(\t\x12\x10\n\x08protocol\x18\x04 \x01(\x03\x12\x17\n\x0fping_interval_s\x18\x05 \x01(\x03\x12\x14\n\x0cping_max_out\x18\x06 \x01(\x03\"-\n\nClientView\x12\x0e\n\x06\x63losed\x18\x01 \x01(\x0c\x12\x0f\n\x07\x63lients\x18\x02 \x03(\x0c\"\xf7\x02\n\x0cSubscription\x12\x12\n\nchannel_id\x18\x01 \x01(\x04\x12\x11\n\tclient_id\x18\x02 \x01(\t\x12\r\n\x05inbox\x18\x03 \x01(\t\x12\x11\n\tack_inbox\x18\x04 \x01(\t\x12\x14\n\x0c\x64urable_name\x18\x05 \x01(\t\x12\x13\n\x0bqueue_group\x18\x06 \x01(\t\x12\x15\n\rmax_in_flight\x18\x07 \x01(\x04\x12\x12\n\nack_wait_s\x18\x08 \x01(\x04\x12\x11\n\tis_online\x18\t \x01(\x08\x12\x15\n\rmaybe_sent_to\x18\n \x01(\x04\x12\x10\n\x08group_id\x18\x0b \x01(\x04\x12\x0c\n\x04slot\x18\x0c \x01(\x04\x12\x0f\n\x07tallies\x18\r \x01(\x0c\x12\x0c\n\x04lost\x18\x0e \x01(\x04\x12\x18\n\x10offline_since_ns\x18\x0f \x01(\x03\x12\x0e\n\x06\x64\x65lays\x18\x10 \x01(\x0c\x12\x11\n\tis_active\x18\x11 \x01(\x08\x12\"\n\x05moved\x18\x12 \x01(\x0b\x32\x13.nss.store.MoveMark\"\xf7\x01\n\x05Group\x12\x12\n\nchannel_id\x18\x01 \x01(\x04\x12\x14\n\x0c\x64urable_name\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x15\n\rmaybe_sent_to\x18\x04 \x01(\x04\x12\x34\n\x0blast_member\x18\x05 \x01(\x0b\x32\x1f.nss.store.machine.FormerMember\x12\x0f\n\x07tallies\x18\x06 \x01(\x0c\x12\x0c\n\x04lost\x18\x07 \x01(\x04\x12\x16\n\x0epeak_in_flight\x18\x08 \x01(\x04\x12\x0e\n\x06\x64\x65lays\x18\t \x01(\x0c\x12\"\n\x05moved\x18\n \x01(\x0b\x32\x13.nss.store.MoveMark\"\x88\x01\n\x0c\x46ormerMember\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\r\n\x05inbox\x18\x02 \x01(\t\x12\x11\n\tack_inbox\x18\x03 \x01(\t\x12\x15\n\rmax_in_flight\x18\x04 \x01(\x04\x12\x12\n\nack_wait_s\x18\x05 \x01(\x04\x12\x18\n\x10offline_since_ns\x18\x06 \x01(\x03\"\x92\x01\n\x0e\x45xtensionState\x12<\n\x06\x62y_key\x18\x01 \x03(\x0b\x32,.nss.store.machine.ExtensionState.ByKeyEntry\x12\x14\n\x0c\x64\x65leted_name\x18\x02 \x01(\t\x1a,\n\nByKeyEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"\xef\x02\n\x08Handover\x12\x0f\n\x07\x63lients\x18\x01 \x03(\x0c\x12\x32\n\x06groups\x18\x02 \x03(\x0b\x32\".nss.store.machine.Handover.Record\x12\x39\n\rsubscriptions\x18\x03 \x03(\x0b\x32\".nss.store.machine.Handover.Record\x12\x17\n\x0f\x65xtension_state\x18\x04 \x01(\x0c\x1a\xc9\x01\n\x06Record\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x0c\x12\x10\n\x08progress\x18\x03 \x01(\x0c\x12S\n\x11redelivery_counts\x18\x04 \x03(\x0b\x32\x38.nss.store.machine.Handover.Record.RedeliveryCountsEntry\x1a\x37\n\x15RedeliveryCountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,24 +36,24 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_EXTENSIONSTATE_BYKEYENTRY']._serialized_options = b'8\001'
   _globals['_HANDOVER_RECORD_REDELIVERYCOUNTSENTRY']._loaded_options = None
   _globals['_HANDOVER_RECORD_REDELIVERYCOUNTSENTRY']._serialized_options = b'8\001'
-  _globals['_CLIENT']._serialized_start=55
-  _globals['_CLIENT']._serialized_end=189
-  _globals['_CLIENTVIEW']._serialized_start=191
-  _globals['_CLIENTVIEW']._serialized_end=236
-  _globals['_SUBSCRIPTION']._serialized_start=239
-  _globals['_SUBSCRIPTION']._serialized_end=578
-  _globals['_GROUP']._serialized_start=581
-  _globals['_GROUP']._serialized_end=792
-  _globals['_FORMERMEMBER']._serialized_start=795
-  _globals['_FORMERMEMBER']._serialized_end=931
-  _globals['_EXTENSIONSTATE']._serialized_start=934
-  _globals['_EXTENSIONSTATE']._serialized_end=1080
-  _globals['_EXTENSIONSTATE_BYKEYENTRY']._serialized_start=1036
-  _globals['_EXTENSIONSTATE_BYKEYENTRY']._serialized_end=1080
-  _globals['_HANDOVER']._serialized_start=1083
-  _globals['_HANDOVER']._serialized_end=1450
-  _globals['_HANDOVER_RECORD']._serialized_start=1249
-  _globals['_HANDOVER_RECORD']._serialized_end=1450
-  _globals['_HANDOVER_RECORD_REDELIVERYCOUNTSENTRY']._serialized_start=1395
-  _globals['_HANDOVER_RECORD_REDELIVERYCOUNTSENTRY']._serialized_end=1450
+  _globals['_CLIENT']._serialized_start=82
+  _globals['_CLIENT']._serialized_end=216
+  _globals['_CLIENTVIEW']._serialized_start=218
+  _globals['_CLIENTVIEW']._serialized_end=263
+  _globals['_SUBSCRIPTION']._serialized_start=266
+  _globals['_SUBSCRIPTION']._serialized_end=641
+  _globals['_GROUP']._serialized_start=644
+  _globals['_GROUP']._serialized_end=891
+  _globals['_FORMERMEMBER']._serialized_start=894
+  _globals['_FORMERMEMBER']._serialized_end=1030
+  _globals['_EXTENSIONSTATE']._serialized_start=1033
+  _globals['_EXTENSIONSTATE']._serialized_end=1179
+  _globals['_EXTENSIONSTATE_BYKEYENTRY']._serialized_start=1135
+  _globals['_EXTENSIONSTATE_BYKEYENTRY']._serialized_end=1179
+  _globals['_HANDOVER']._serialized_start=1182
+  _globals['_HANDOVER']._serialized_end=1549
+  _globals['_HANDOVER_RECORD']._serialized_start=1348
+  _globals['_HANDOVER_RECORD']._serialized_end=1549
+  _globals['_HANDOVER_RECORD_REDELIVERYCOUNTSENTRY']._serialized_start=1494
+  _globals['_HANDOVER_RECORD_REDELIVERYCOUNTSENTRY']._serialized_end=1549
 # @@protoc_insertion_point(module_scope)

@@ -1,4 +1,5 @@
 # mypy: disable-error-code="type-arg"
+from store.entries import entry_pb2 as _entry_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -32,7 +33,7 @@ class ClientView(_message.Message):
     def __init__(self, closed: _Optional[bytes] = ..., clients: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Subscription(_message.Message):
-    __slots__ = ("channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "is_online", "maybe_sent_to", "group_id", "slot", "tallies", "lost", "offline_since_ns", "delays", "is_active")
+    __slots__ = ("channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "is_online", "maybe_sent_to", "group_id", "slot", "tallies", "lost", "offline_since_ns", "delays", "is_active", "moved")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     INBOX_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +51,7 @@ class Subscription(_message.Message):
     OFFLINE_SINCE_NS_FIELD_NUMBER: _ClassVar[int]
     DELAYS_FIELD_NUMBER: _ClassVar[int]
     IS_ACTIVE_FIELD_NUMBER: _ClassVar[int]
+    MOVED_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     client_id: str
     inbox: str
@@ -67,10 +69,11 @@ class Subscription(_message.Message):
     offline_since_ns: int
     delays: bytes
     is_active: bool
-    def __init__(self, channel_id: _Optional[int] = ..., client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., durable_name: _Optional[str] = ..., queue_group: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., is_online: _Optional[bool] = ..., maybe_sent_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., offline_since_ns: _Optional[int] = ..., delays: _Optional[bytes] = ..., is_active: _Optional[bool] = ...) -> None: ...
+    moved: _entry_pb2.MoveMark
+    def __init__(self, channel_id: _Optional[int] = ..., client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., durable_name: _Optional[str] = ..., queue_group: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., is_online: _Optional[bool] = ..., maybe_sent_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., offline_since_ns: _Optional[int] = ..., delays: _Optional[bytes] = ..., is_active: _Optional[bool] = ..., moved: _Optional[_Union[_entry_pb2.MoveMark, _Mapping]] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("channel_id", "durable_name", "name", "maybe_sent_to", "last_member", "tallies", "lost", "peak_in_flight", "delays")
+    __slots__ = ("channel_id", "durable_name", "name", "maybe_sent_to", "last_member", "tallies", "lost", "peak_in_flight", "delays", "moved")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     DURABLE_NAME_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -80,6 +83,7 @@ class Group(_message.Message):
     LOST_FIELD_NUMBER: _ClassVar[int]
     PEAK_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
     DELAYS_FIELD_NUMBER: _ClassVar[int]
+    MOVED_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     durable_name: str
     name: str
@@ -89,7 +93,8 @@ class Group(_message.Message):
     lost: int
     peak_in_flight: int
     delays: bytes
-    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., maybe_sent_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., peak_in_flight: _Optional[int] = ..., delays: _Optional[bytes] = ...) -> None: ...
+    moved: _entry_pb2.MoveMark
+    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., maybe_sent_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., peak_in_flight: _Optional[int] = ..., delays: _Optional[bytes] = ..., moved: _Optional[_Union[_entry_pb2.MoveMark, _Mapping]] = ...) -> None: ...
 
 class FormerMember(_message.Message):
     __slots__ = ("client_id", "inbox", "ack_inbox", "max_in_flight", "ack_wait_s", "offline_since_ns")

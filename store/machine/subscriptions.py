@@ -161,6 +161,7 @@ def _resume(state: State, subscription: Subscription, operation: Subscribe) -> R
     subscription.ack_wait_s = operation.ack_wait_s
     subscription.is_online = True
     subscription.offline_since_ns = 0
+    subscription.moved = None
     state.clients[subscription.client_id].subscription_ids[subscription.subscription_id] = None
     state.changes.subscriptions.add(subscription.subscription_id)
     return None

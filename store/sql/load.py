@@ -32,6 +32,7 @@ from store.sql.rows import (
     decode_channel,
     decode_client,
     decode_info,
+    decode_move_mark,
 )
 
 logger = logging.getLogger(__name__)
@@ -254,6 +255,7 @@ def _add_plain(state: State, stored: _LoadedSubscription, place: str) -> None:
     subscription.last_sent, subscription.floor, subscription.acked = stored.last_sent, floor, Ranges(acked)
     subscription.is_online, subscription.maybe_sent_to = is_online, record.maybe_sent_to
     subscription.offline_since_ns = record.offline_since_ns
+    subscription.moved = decode_move_mark(record)
     state.add_subscription(subscription)
 
 
@@ -289,6 +291,7 @@ def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], 
         name=name,
         holders=Holders.decode(exact) if exact else Holders.of(max(loaded.last_sent for loaded in records), held),
         maybe_sent_to=max(loaded.record.maybe_sent_to for loaded in records),
+        moved=decode_move_mark(first.record),
     )
     state.add_group(group)
     return group

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from store.codec import codec_of
-from store.entries.operations import FEATURE_LEVEL, Limits
+from store.entries import entry_pb2
+from store.entries.operations import FEATURE_LEVEL, Limits, MoveMark
 from store.machine.state import Channel, Client, QueueGroup, State, Subscription
 from store.sql import rows_pb2 as pb
 
@@ -39,6 +40,7 @@ _POSITION: Final = codec_of(
 )  # fmt: skip
 _LIMITS: Final = codec_of(Limits, pb.ChannelRest, "max_msgs", "max_bytes", "last_timestamp_ns", "name")
 _CLIENT: Final = codec_of(Client, pb.ClientInfo)
+_MOVE_MARK: Final = codec_of(MoveMark, entry_pb2.MoveMark)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +172,7 @@ def decode_client(proto: bytes) -> Client:
 
 def encode_subscription(subscription: Subscription, group: QueueGroup | None) -> bytes:
     """Return the `proto` column of a Subscriptions row. A queue member's record includes its group's state."""
-    return pb.SubState(
+    record = pb.SubState(
         subscription_id=subscription.subscription_id,
         client_id=subscription.client_id,
         queue_group="" if group is None else group.full_name,
@@ -187,7 +189,8 @@ def encode_subscription(subscription: Subscription, group: QueueGroup | None) ->
         slot=subscription.slot,
         offline_since_ns=subscription.offline_since_ns,
         is_active=subscription.is_active,
-    ).SerializeToString()
+    )
+    return _encode_with_mark(record, subscription.moved)
 
 
 def encode_offline_group(group: QueueGroup) -> bytes:
@@ -196,7 +199,7 @@ def encode_offline_group(group: QueueGroup) -> bytes:
     As in the original, the group is stored as a member without a client (B315).
     """
     slots, last = group.holders.counts(), group.last_member
-    return pb.SubState(
+    record = pb.SubState(
         subscription_id=group.group_id,
         queue_group=group.full_name,
         inbox=last.inbox,
@@ -212,4 +215,15 @@ def encode_offline_group(group: QueueGroup) -> bytes:
         holders=group.holders.encode() if len(slots) > 1 else b"",
         last_client_id=last.client_id,
         offline_since_ns=last.offline_since_ns,
-    ).SerializeToString()
+    )
+    return _encode_with_mark(record, group.moved)
+
+
+def _encode_with_mark(record: pb.SubState, moved: MoveMark | None) -> bytes:
+    if moved is not None:
+        _MOVE_MARK.write(record.moved, moved)
+    return record.SerializeToString()
+
+
+def decode_move_mark(record: pb.SubState) -> MoveMark | None:
+    return _MOVE_MARK.read(record.moved) if record.HasField("moved") else None

@@ -222,7 +222,7 @@ class ClientInfo(_message.Message):
     def __init__(self, client_id: _Optional[str] = ..., heartbeat_inbox: _Optional[str] = ..., conn_id: _Optional[bytes] = ..., protocol: _Optional[int] = ..., ping_interval_s: _Optional[int] = ..., ping_max_out: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
 class SubState(_message.Message):
-    __slots__ = ("subscription_id", "client_id", "queue_group", "inbox", "ack_inbox", "max_in_flight", "ack_wait_s", "durable_name", "last_sent", "is_durable", "is_closed", "maybe_sent_to", "group_id", "slot", "holders", "last_client_id", "offline_since_ns", "is_active")
+    __slots__ = ("subscription_id", "client_id", "queue_group", "inbox", "ack_inbox", "max_in_flight", "ack_wait_s", "durable_name", "last_sent", "is_durable", "is_closed", "maybe_sent_to", "group_id", "slot", "holders", "last_client_id", "offline_since_ns", "is_active", "moved")
     SUBSCRIPTION_ID_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -241,6 +241,7 @@ class SubState(_message.Message):
     LAST_CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     OFFLINE_SINCE_NS_FIELD_NUMBER: _ClassVar[int]
     IS_ACTIVE_FIELD_NUMBER: _ClassVar[int]
+    MOVED_FIELD_NUMBER: _ClassVar[int]
     subscription_id: int
     client_id: str
     queue_group: str
@@ -259,7 +260,8 @@ class SubState(_message.Message):
     last_client_id: str
     offline_since_ns: int
     is_active: bool
-    def __init__(self, subscription_id: _Optional[int] = ..., client_id: _Optional[str] = ..., queue_group: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., durable_name: _Optional[str] = ..., last_sent: _Optional[int] = ..., is_durable: _Optional[bool] = ..., is_closed: _Optional[bool] = ..., maybe_sent_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., holders: _Optional[bytes] = ..., last_client_id: _Optional[str] = ..., offline_since_ns: _Optional[int] = ..., is_active: _Optional[bool] = ...) -> None: ...
+    moved: _entry_pb2.MoveMark
+    def __init__(self, subscription_id: _Optional[int] = ..., client_id: _Optional[str] = ..., queue_group: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., durable_name: _Optional[str] = ..., last_sent: _Optional[int] = ..., is_durable: _Optional[bool] = ..., is_closed: _Optional[bool] = ..., maybe_sent_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., holders: _Optional[bytes] = ..., last_client_id: _Optional[str] = ..., offline_since_ns: _Optional[int] = ..., is_active: _Optional[bool] = ..., moved: _Optional[_Union[_entry_pb2.MoveMark, _Mapping]] = ...) -> None: ...
 
 class ChannelRest(_message.Message):
     __slots__ = ("last_timestamp_ns", "message_overhead", "max_msgs", "max_bytes", "name", "by_leader")

@@ -3,9 +3,9 @@
 Each either raises RequestError and changes nothing, or calls `done` with the result of its log entry. Every node logs
 those that remove messages or positions, with their `requester` (O933). The text for that is the entry's *note*.
 
-The log has no dedicated operations for durables, so their administration needs no feature level. Each change is
-composed of ordinary client operations in a single entry. If the durable's client is not connected, the same
-entry connects and closes a temporary client with its ID, so that client is never visible.
+The removal or reset of a durable needs no feature level, because it is composed of ordinary client operations in a
+single entry. If the durable's client is not connected, the same entry connects and closes a temporary client with its
+ID, so that client is never visible.
 """
 
 from collections import Counter
@@ -31,6 +31,8 @@ from store.entries.operations import (
     ConnectClient,
     Expire,
     GroupProgress,
+    MarkDurable,
+    MoveMark,
     Operation,
     Subscribe,
     Unsubscribe,
@@ -386,6 +388,47 @@ class Administration:
         self._subscriptions.work_queues.removing(durable)
         note = self._note(durable, action, requester, acked=_floor(durable))
         self._propose(durable, self._removal_operations(durable, new_token()), done, note)
+
+    def mark_durable(self, durable: Durable, mark: MoveMark, requester: Requester, done: Done) -> None:
+        """Record that a durable has moved to a JetStream consumer, or replace that record (O1280).
+
+        The caller must have checked the durable with `offline_durable`.
+        """
+        channel = self._state.channels_by_id[durable.channel_id]
+        note = removal_notes.of_consumer(
+            channel,
+            durable,
+            "move_durable",
+            requester,
+            acked=_floor(durable),
+            stream=mark.stream,
+            consumer=mark.consumer,
+        )
+        self._propose_mark(durable, mark, 0, done, note)
+
+    def unmark_durable(self, durable: Durable, first_seq_max: int | None, requester: Requester, done: Done) -> None:
+        """Make a moved durable an ordinary offline one again, at its own position (O1281).
+
+        The log refuses this if the channel begins above `first_seq_max` by then. None waives that condition, and the
+        messages that the channel has removed then count as lost. The caller must have checked the durable with
+        `offline_durable`.
+        """
+        assert first_seq_max is None or first_seq_max > 0
+        note = self._note(durable, "move_durable_back", requester, acked=_floor(durable))
+        self._propose_mark(durable, None, first_seq_max or 0, done, note)
+
+    def _propose_mark(self, durable: Durable, mark: MoveMark | None, first_seq_max: int, done: Done, note: str) -> None:
+        channel = self._state.channels_by_id[durable.channel_id]
+        self.channel_to_change(channel.name, channel.channel_id)  # raises if the channel is frozen
+        durable_id = _consumer_id(durable)
+
+        def applied(result: Result) -> None:
+            self._unapplied.finish_marking(durable_id)
+            done(result)
+
+        self._unapplied.begin_marking(durable_id)
+        operation = MarkDurable(durable_id, _last_user(durable).offline_since_ns, mark, first_seq_max)
+        self._batches.add(operation, applied, note=note)
 
     def reset_durable(
         self, durable: Durable, start: SubscriptionRequest, requester: Requester, done: Callable[[Refusal | int], None]

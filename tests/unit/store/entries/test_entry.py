@@ -26,6 +26,8 @@ from store.entries.operations import (
     InitCluster,
     LeaderLimits,
     Limits,
+    MarkDurable,
+    MoveMark,
     OfferChannel,
     Operation,
     Progress,
@@ -48,6 +50,7 @@ u64 = st.integers(0, 2**64 - 1)
 i64 = st.integers(-(2**63), 2**63 - 1)
 text = st.text(max_size=10)
 limits = st.builds(Limits, u64, u64, u64, st.none() | st.builds(LeaderLimits, u64, u64, u64))
+move_marks = st.builds(MoveMark, text, text, u64, i64, i64, u64, st.booleans())
 blocks = st.lists(st.binary(max_size=20), min_size=1, max_size=3).map(block.encode)
 tallies = st.lists(st.tuples(u64, st.integers(0, 65535)), max_size=4).map(tuple)
 
@@ -73,6 +76,7 @@ kinds = {
     CloseSubscription: st.builds(CloseSubscription, u64),
     Unsubscribe: st.builds(Unsubscribe, u64),
     SetActiveMember: st.builds(SetActiveMember, u64),
+    MarkDurable: st.builds(MarkDurable, u64, i64, st.none() | move_marks, u64),
     SetDelays: st.builds(SetDelays, u64, st.lists(st.tuples(u64, u64), max_size=4).map(tuple)),
     Progress: st.builds(Progress, u64, u64, u64, st.lists(st.tuples(u64, u64), max_size=4).map(tuple), tallies, u64),
     GroupProgress: st.builds(
