@@ -77,7 +77,7 @@ def test_channels_move_between_cluster_groups_under_load() -> None:
 def test_work_queues_lose_no_job_and_keep_their_order() -> None:
     """Nodes fail at random, and workers start late, unsubscribe, crash and hang."""
     counts: Counter[str] = Counter()
-    for seed in islice((seed for seed in count() if len(draw(seed).settings) >= 3), sized(routine=4, full=8)):
+    for seed in islice((seed for seed in count() if len(draw(seed).settings) >= 3), 8):
         counts += totals(range(seed, seed + 1), "1,1" if seed % 2 else "3")
     events = ("removals by ack", "refusals", "takeovers", "replacements", "worker crashes")
     events += ("jobs", "displacements", "dead viewers", "outdated leaders", "seeds with keep_for")

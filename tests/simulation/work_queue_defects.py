@@ -132,7 +132,7 @@ DEFECTS |= {
     ),
     "unreplicated_role": Defect(
         "only the leader knows which queue member is active",
-        lambda: [(ActiveRole, "_propose", lambda _role, _subscriber: False)],
+        lambda: [(ActiveRole, "_propose", lambda role, subscriber: role._activate(subscriber, inherits=True))],
         "active_member_across_leader_changes",
         ("B483",),
     ),

@@ -59,7 +59,7 @@ class Worker(Subscription):
             return
         now_ns, ack_wait_ns = self._time.now_ns, self._recording.ack_wait_ns
         wait_ns = {"in_progress": ack_wait_ns, "nak": round(delay_s * 1e9), "term": NEVER_NS}[action]
-        request = Requested(now_ns, self._inbox, seq, action, now_ns + wait_ns, is_replicated=True)
+        request = Requested(now_ns, self._inbox, seq, action, now_ns + wait_ns)
         self._recording.add(request)
         request.outcome = await self._ask(action=action, sequence=seq, delay=delay_s, client=self._client.name)
         request.replied_ns = self._time.now_ns

@@ -137,8 +137,6 @@ class Requested:
     due_ns: int
     outcome: Outcome = Outcome.UNKNOWN
     replied_ns: int = 0
-    is_replicated: bool = False
-    """Whether the server can replicate due times (B464)."""
 
     @property
     def is_delay(self) -> bool:
@@ -487,10 +485,9 @@ class _Reference:
         has_left = self._leaving_ns.get(request.member, sent_ns + 1) <= sent_ns
         if request.action == "in_progress" and has_left:
             return False
-        if request.is_replicated and request.action != "term":
-            return True
-        is_calm = self._calm.covers(min(request.at_ns, confirmed.at_ns) - self._slack_ns, sent_ns)
-        return is_calm and (request.action == "term" or not has_left)
+        if request.action != "term":
+            return True  # due times are replicated (B464)
+        return self._calm.covers(min(request.at_ns, confirmed.at_ns) - self._slack_ns, sent_ns)
 
     def _check_flag(self, event: Received) -> Iterator[tuple[str, str]]:
         if event.redelivered != (event.count > 0):

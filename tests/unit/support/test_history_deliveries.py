@@ -234,10 +234,10 @@ def test_history_checker_reports_a_message_that_limits_removed_while_a_subscribe
 def test_checker_enforces_a_replicated_nak_delay_despite_faults_and_departing_subscribers() -> None:
     """A NAK asks the server to redeliver a message after a delay.
 
-    An early redelivery is a violation only if the server confirmed and replicated the NAK, and no other request can
+    An early redelivery is a violation only if the server confirmed the NAK, and no other request can
     have replaced the delay.
     """
-    nak = Requested(20 * MS, "m", 1, "nak", 9000 * MS, Outcome.OK, 30 * MS, is_replicated=True)
+    nak = Requested(20 * MS, "m", 1, "nak", 9000 * MS, Outcome.OK, 30 * MS)
     rival = Requested(15 * MS, "m", 1, "nak", 15 * MS, Outcome.ERROR, 18 * MS)
 
     def found(*requests: Requested, sent_ms: int = 5000) -> list[str]:
@@ -247,5 +247,5 @@ def test_checker_enforces_a_replicated_nak_delay_despite_faults_and_departing_su
     assert found(nak) == found(replace(rival, outcome=Outcome.OK), nak) == ["B462"]
     assert found(nak, replace(nak, action="in_progress", at_ns=35 * MS, due_ns=2035 * MS)) == ["B462"]
     assert found(nak, sent_ms=25) == found(nak, sent_ms=9000) == []
-    assert found(replace(nak, outcome=Outcome.UNKNOWN)) == found(replace(nak, is_replicated=False)) == []
+    assert found(replace(nak, outcome=Outcome.UNKNOWN)) == []
     assert found(replace(rival, outcome=Outcome.UNKNOWN), nak) == []
