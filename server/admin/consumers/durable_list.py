@@ -5,13 +5,14 @@ from typing import Final
 
 from server.admin.access.monitoring_client import Entry
 from server.admin.access.monitors import LocalServer, Urls
-from server.admin.terminal.columns import Column, Columns, short
+from server.admin.terminal.columns import Column, Columns
 from server.admin.terminal.output import AsJson, show
 from server.admin.views.listings import (
     ChannelOption,
     Limit,
     Offset,
     OnlyChannel,
+    backlog_cells,
     client_cell,
     consumers_of,
     listing,
@@ -39,7 +40,7 @@ def list_durables(
     limit: Limit = 0,
     as_json: AsJson = False,
 ) -> None:
-    """List online and offline durables, sorted by channel. A durable queue group has one row."""
+    """List online, offline and moved durables, sorted by channel. A durable queue group has one row."""
     with listing(urls, server, lambda monitor: consumers_of(selected_channels(monitor, name, channel))) as every:
         durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
         show(durables, as_json=as_json, render=lambda: durables_table(durables))
@@ -51,5 +52,5 @@ def durables_table(durables: Sequence[Entry]) -> Columns:
     for durable in durables:
         name, _, group = durable.get("queue_name", "").partition(":")
         names = (durable["channel"], name or durable["durable_name"], group or "-", client_cell(durable))
-        rows.append((*names, short(durable["pending_count"]), short(durable["lag"]), state(durable) or "online"))
+        rows.append((*names, *backlog_cells(durable), state(durable) or "online"))
     return Columns(DURABLE_COLUMNS, rows)

@@ -1,7 +1,8 @@
 """What the listings share: their options, the choice of a node to query, and the rows and table of subscriptions.
 
 Each row is the endpoint's JSON object. Subscriptions get two additional fields: `channel`, and `lag`, the number of
-stored messages that have not been sent yet.
+stored messages that have not been sent yet. A durable that has moved to JetStream has no lag, since its consumer does
+the work.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -193,8 +194,21 @@ def subscriptions_of(channel: Entry) -> list[Entry]:
     entries = []
     for subscription in channel.get("subscriptions") or ():
         sent = max(subscription["last_sent"], channel["first_seq"] - 1)
-        entries.append({"channel": channel["name"], **subscription, "lag": max(channel["last_seq"] - sent, 0)})
+        lag = 0 if is_moved(subscription) else max(channel["last_seq"] - sent, 0)
+        entries.append({"channel": channel["name"], **subscription, "lag": lag})
     return entries
+
+
+def is_moved(subscription: Entry) -> bool:
+    """Return whether this is a durable that has moved to a JetStream consumer."""
+    return "moved_to" in subscription
+
+
+def backlog_cells(subscription: Entry) -> tuple[str, str]:
+    """Return the cells of the columns UNACKED and LAG."""
+    if is_moved(subscription):
+        return "-", "-"
+    return short(subscription["pending_count"]), short(subscription["lag"])
 
 
 def pending_of(channels: Iterable[Entry]) -> list[Entry]:
@@ -232,8 +246,7 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
             subscription.get("queue_name") or subscription.get("durable_name") or "-",
             client_cell(subscription),
             str(subscription["last_sent"]),
-            short(subscription["pending_count"]),
-            short(subscription["lag"]),
+            *backlog_cells(subscription),
             short(subscription["lost_count"])
             if "lost_count" in subscription
             else "-",  # the original does not report it
@@ -276,6 +289,8 @@ def _roughly(seconds: int) -> str:
 
 def state(subscription: Entry) -> str:
     """Describe the state that the server reports. Without one, only `stalled` is known, which is busy or stuck."""
+    if is_moved(subscription):
+        return "moved"
     if subscription["is_offline"]:
         return "offline"
     is_standby = subscription.get("is_active") is False
@@ -302,6 +317,8 @@ def listable_server(monitor: Monitor) -> Entry:
 
 
 def _backlog(subscription: Entry) -> int:
+    if is_moved(subscription):
+        return 0
     return int(subscription["pending_count"] + subscription["lag"] + subscription.get("lost_count", 0))
 
 

@@ -55,3 +55,11 @@ def test_offline_for_selects_only_durables_known_to_have_been_offline_that_long(
         "online": 1,
     }
     assert len(choose(durables, Criteria("c", "*"), NOW).removed) == 3
+
+
+@pytest.mark.spec("O1296")
+@pytest.mark.parametrize("criteria", [Criteria("c", "*"), Criteria("*", "a"), Criteria("c", "a", age_ns=1)])
+def test_moved_durable_is_not_selected(criteria):
+    channel, info = durable("a")
+    selection = choose([(channel, info.model_copy(update={"moved_consumer": "a"}))], criteria, NOW)
+    assert (selection.removed, list(selection.kept.values())) == ([], [1])

@@ -6,6 +6,7 @@ import json
 import pytest
 from rich.console import Console
 
+from server.admin.consumers.durable_list import durables_table
 from server.admin.views.listings import pending_of, state, subscriptions_of, subscriptions_table
 from tests.support.commands.admin_process import in_process
 from tests.unit.server.admin.web_server import web_server
@@ -40,6 +41,16 @@ def test_lagging_subscribers_are_listed_worst_first_with_one_row_per_queue_group
         ("slow", 1, 0),
     ]
     assert (found[2]["members"], found[2]["is_stalled"]) == (2, False)
+
+
+@pytest.mark.spec("O1296")
+def test_moved_durable_is_listed_as_moved_and_without_a_backlog():
+    moved = subscription("app", last_sent=3, pending=2, durable_name="d", is_offline=True, moved_to="orders/d")
+    channel = {"name": "orders", "first_seq": 1, "last_seq": 9, "subscriptions": [moved]}
+    assert pending_of([channel]) == []
+    out = io.StringIO()
+    Console(file=out, width=80).print(durables_table(subscriptions_of(channel)))
+    assert out.getvalue().splitlines()[1].split() == ["orders", "d", "-", "app", "-", "-", "moved"]
 
 
 @pytest.mark.spec("O853")
