@@ -148,7 +148,7 @@ class RefusalLog(IngestObserver):
         if self._per_channel_limit.admit(message.subject, self._monotonic_ns()) is not None:
             logger.warning(
                 "[Client:%s] Publishing to channel %s, which is filled by %s: these messages do not reach the stream."
-                " To refuse them, set refuse_publishes",
+                " To refuse them, remove refuse_publishes: false",
                 message.clientID, quote(message.subject), setting,
             )  # fmt: skip
 

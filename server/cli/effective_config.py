@@ -69,6 +69,7 @@ def document(options: Options) -> Document:
 def text(config: Document) -> str:
     cluster = config["cluster"] or {}
     limits = config["store_limits"]
+    publishes = "refused" if config["jetstream"]["refuse_publishes"] else "accepted, but not copied to the stream"
     rows = {
         "cluster ID": config["cluster_id"],
         "store": config["store"],
@@ -82,7 +83,7 @@ def text(config: Document) -> str:
         "channels mirrored in JetStream": ", ".join(config["jetstream"]["mirror"]),
         "names of their streams": ", ".join(config["jetstream"]["streams"]),
         "channels with a stream as source": ", ".join(config["jetstream"]["source"]),
-        "publishes to channels with a source": "refused" if config["jetstream"]["refuse_publishes"] else "",
+        "publishes to channels with a source": publishes if config["jetstream"]["source"] else "",
         "NATS server": ", ".join(config["nats_servers"]) or "embedded",
         **{f"address for {purpose}": _format_address(url) for purpose, url in config["listens"].items()},
         "max_channels": str(limits["max_channels"] or "unlimited"),

@@ -90,7 +90,7 @@ class JetStreamOptions(Frozen):
             for entry in self.source_without_subjects()
             if entry not in used
         )
-        if self.refuse_publishes and not self.source:
+        if "refuse_publishes" in self.model_fields_set and not self.source:
             texts.append("Option refuse_publishes has no effect, because no channel has a source")
         return tuple(texts)
 

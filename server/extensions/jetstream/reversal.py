@@ -226,8 +226,7 @@ def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -
     source = f'the source "{channel.name}={stream}"'
     return (
         f"stream {which} not match the channel: another publisher wrote {them}. "
-        f"If the channel's publishers are moving to JetStream, replace this mirror with {source}, "
-        "set refuse_publishes, and restart. "
+        f"If the channel's publishers are moving to JetStream, replace this mirror with {source}, and restart. "
         f"Otherwise stop that publisher, run {source} until its lag is 0, and then mirror again. "
         f"Only if nobody needs the stream's last message, remove it instead (nats stream rmm {stream} {seq}), "
         "and mirroring will continue after it"

@@ -18,11 +18,11 @@ def test_first_advice_keeps_the_messages_of_publishers_that_moved_last(tmp_path:
         app.write("orders", "3", "4")
         trouble(app, "orders", "another publisher")
         advice = app.statuses()["orders"]["trouble"]
-        steps = ('with the source "orders=orders", set refuse_publishes', "Only if nobody needs", "rmm orders 4")
+        steps = ('with the source "orders=orders", and restart', "Only if nobody needs", "rmm orders 4")
         assert sorted(steps, key=advice.index) == list(steps)
 
         server.stop()
-        configure(file, ["orders"], jetstream="refuse_publishes: true")
+        configure(file, ["orders"])
         server.start()
         assert app.copied("orders", 4) == (["1", "2", "3", "4"], [])
         assert app.publish("orders", "forgotten") != ""

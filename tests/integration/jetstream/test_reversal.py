@@ -46,7 +46,7 @@ def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp
         hub.start()
         for name in ("raced", "again"):
             new.write(name, "x")
-        settings("late", "raced", "again", "back", "a-b", "other=a-b")
+        settings("late", "raced", "again", "back", "a-b", "other=a-b", more="refuse_publishes: false")
         server.start()
         old.settled("late", 4)
         for name in ("late", "back"):

@@ -149,7 +149,7 @@ def test_source_keeps_its_position_across_restarts(tmp_path: Path) -> None:
             for name in ("bills", "gone"):
                 app.write(name, "new")
             sources = ["released", "quiet", "changed=second", "bills", "gone", "other=bills"]
-            configure(conf, sources, jetstream="refuse_publishes: true", streaming=limits)
+            configure(conf, sources, streaming=limits)
             server.start()
             assert app.copied("released", 3) == (["1", "2", "3"], [])
             server.wait_for_log('Channel "_STAN.source.released" has been deleted')

@@ -57,7 +57,7 @@ def test_cluster_configuration_shows_inherited_limits_and_resolved_directories(
         "cluster": {"group": None, "node_id": "a", "peers": ("b", "c"), "log_path": "/log"},
         "ft_group": None,
         "partitioning": False,
-        "jetstream": {"mirror": ("a.>",), "streams": (), "source": (), "refuse_publishes": False},
+        "jetstream": {"mirror": ("a.>",), "streams": (), "source": (), "refuse_publishes": True},
         "nats_servers": [],
         "listens": {
             "clients": "nats://127.0.0.1:-1",

@@ -112,3 +112,20 @@ def test_a_source_that_a_later_entry_overrides_is_reported() -> None:
 def test_an_empty_prefix_differs_from_none(tmp_path: Path, setting: str, *, has_prefix: bool) -> None:
     found = evaluated(tmp_path, f"streaming {{ jetstream {{ mirror: [a]\n{setting} }} }}")
     assert found.options.jetstream.has_prefix is has_prefix
+
+
+@pytest.mark.spec("O735")
+@pytest.mark.parametrize(
+    ("settings", "refuses", "warnings"),
+    [
+        ('source: ["a=A"]', True, 0),
+        ('source: ["a=A"], refuse_publishes: false', False, 0),
+        ("mirror: [a]", True, 0),
+        ("mirror: [a], refuse_publishes: true", True, 1),
+    ],
+)
+def test_publishes_are_refused_by_default_and_only_a_needless_setting_causes_a_warning(
+    tmp_path: Path, settings: str, *, refuses: bool, warnings: int
+) -> None:
+    found = evaluated(tmp_path, f"streaming {{ jetstream {{ {settings} }} }}")
+    assert (found.options.jetstream.refuse_publishes, len(found.warnings)) == (refuses, warnings)
