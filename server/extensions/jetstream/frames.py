@@ -69,6 +69,20 @@ def reply_header(reply: bytes) -> bytes:
     return b"Stan-Reply-Base64: %b\r\n" % b64encode(reply)
 
 
+def header_bytes(stream: str, last_seq: int) -> int:
+    """Return the size of a frame's headers, less the reply field that the channel stores too.
+
+    It allows for sequences that are a thousand times as high as `last_seq`.
+    """
+    seq = max(last_seq, 1) * 1000
+    return len(_template(stream.encode()) % (seq, seq, 2**63, reply_header(b"")))
+
+
+def _template(stream: bytes) -> bytes:
+    expected = b"Nats-Expected-Stream: %b\r\n" % stream.replace(b"%", b"%%")
+    return _FIRST + b"Stan-Timestamp: %d\r\n" + expected + b"%b\r\n"
+
+
 class Framer:
     """Builds the frames for one stream. All its sequence arguments are channel sequences."""
 
@@ -79,8 +93,7 @@ class Framer:
         """The size limit for the headers and payload of one message."""
         self._safe_bytes = min(max_bytes, HEADERS_MAX_BYTES)
         """The frame size up to which neither the message size limit nor the header size limit can be exceeded."""
-        expected = b"Nats-Expected-Stream: %b\r\n" % stream.replace(b"%", b"%%")
-        self._template = _FIRST + b"Stan-Timestamp: %d\r\n" + expected + b"%b\r\n"
+        self._template = _template(stream)
 
     def frames(self, first: int, messages: Sequence[bytes]) -> list[bytes]:
         """Return one frame for each of `messages`, which are consecutive stored messages from sequence `first`.

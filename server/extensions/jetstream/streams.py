@@ -1,13 +1,11 @@
 """Finds, creates, claims and sizes the streams to which channels are mirrored.
 
-JetStream reserves a stream's `max_bytes` in full, so a stream gets that limit only when it is about to reach it. The
-metadata of a stream that this server created names its channel, and lists the limits that this server last set. A limit
-that differs from that list was edited by the user, and is left alone. The metadata of every stream that a mirror writes
-to names the cluster that owns it.
+The metadata of a stream that this server created names its channel, and lists the limits that this server last set. A
+limit that differs from that list was edited by the user, and is left alone. The metadata of every stream that a mirror
+writes to names the cluster that owns it. `stream_size.py` chooses the value of `max_bytes`.
 """
 
 import logging
-import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -16,8 +14,17 @@ from typing import Any, Final, TypeAlias
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import format_duration, quote
 from server.extensions.jetstream import names
-from server.extensions.jetstream.api import STREAM_NOT_FOUND, JetStream, JetStreamError, if_found, stream_info
+from server.extensions.jetstream.api import (
+    CLUSTER_UNAVAILABLE,
+    STREAM_NOT_FOUND,
+    JetStream,
+    JetStreamError,
+    if_found,
+    stream_info,
+)
+from server.extensions.jetstream.embedded import Embedded
 from server.extensions.jetstream.replicas import Replicas
+from server.extensions.jetstream.stream_size import Chunk, Room, StreamSize
 from server.nats import reserved
 from server.protocol.sublist import Sublist
 
@@ -28,9 +35,8 @@ Info: TypeAlias = dict[str, Any]
 
 CHANNEL_KEY: Final = "stan.channel"
 CLUSTER_KEY: Final = "stan.cluster"
-
-NEARLY_FULL: Final = 0.9
-"""The fraction of the channel's size limit at which its stream gets `max_bytes`."""
+CHANNEL_BYTES_KEY: Final = "stan.max_channel_bytes"
+"""The metadata key for the channel's `max_bytes` at the time when this server last set the stream's."""
 
 MAX_AGE_MIN_NS: Final = 100_000_000
 """The smallest `max_age` that JetStream accepts."""
@@ -55,6 +61,8 @@ class Destination:
     """The stream's name, if the user has chosen one."""
     reserved: Collection[str] = ()
     """The stream names that the user has chosen for any channel."""
+    subject_check: Embedded | None = None
+    """The NATS server whose clients must not use the subject when the channel gets its first stream."""
 
     def candidates(self, bound: str) -> list[str]:
         """Return the possible names of the stream, in order of preference. `bound` is the name used so far, or ""."""
@@ -144,6 +152,8 @@ async def find_or_create(
     for name in (candidate for candidate in free if candidate not in creating):
         creating.add(name)
         try:
+            if destination.subject_check is not None and not bound:  # a deleted stream is refilled in any case
+                await destination.subject_check.require_unused(jetstream, destination.subject)
             return await _create(jetstream, destination, name, limits)
         except JetStreamError as error:
             if error.code != NAME_IN_USE:
@@ -205,7 +215,7 @@ async def _put(send: Callable[[Info], Awaitable[Info]], config: Info, limits: Ef
     except JetStreamError as error:
         if error.code != MAX_BYTES_REQUIRED or not limits.max_bytes:
             raise
-        return await send(_with_limits(config, {"max_bytes": limits.max_bytes}))
+        return await send(_with_size(config, limits.max_bytes, limits))
 
 
 def _explained(error: JetStreamError, limits: EffectiveLimits) -> JetStreamError:
@@ -221,7 +231,7 @@ def _explained(error: JetStreamError, limits: EffectiveLimits) -> JetStreamError
 
 def _wanted(limits: EffectiveLimits) -> dict[str, int]:
     max_age = limits.max_age_ns and max(limits.max_age_ns, MAX_AGE_MIN_NS)
-    return {"max_msgs": limits.max_msgs or -1, "max_bytes": limits.max_bytes or -1, "max_age": max_age}
+    return {"max_msgs": limits.max_msgs or -1, "max_age": max_age}
 
 
 def _with_limits(config: Info, limits: dict[str, int]) -> Info:
@@ -232,23 +242,33 @@ def _with_limits(config: Info, limits: dict[str, int]) -> Info:
     return result
 
 
+def _with_size(config: Info, max_bytes: int, limits: EffectiveLimits) -> Info:
+    metadata = metadata_of(config) | {CHANNEL_BYTES_KEY: str(limits.max_bytes)}
+    return _with_limits(config | {"metadata": metadata}, {"max_bytes": max_bytes})
+
+
 def _is_managed(config: Info, key: str) -> bool:
     return metadata_of(config).get(f"stan.{key}") == str(config[key])
 
 
 def has_channel_limits(config: Info) -> bool:
-    """Return whether this server keeps all limits of a stream equal to those of its channel."""
+    """Return whether this server derives all limits of a stream from those of its channel."""
     return all(key in config and _is_managed(config, key) for key in ("max_msgs", "max_bytes", "max_age"))
 
 
-def room_of(info: Info, limits: EffectiveLimits) -> float:
-    """Return how many bytes may be written to a stream before it needs `max_bytes`, which may be infinitely many."""
-    if info["config"]["max_bytes"] > 0 or not limits.max_bytes or not _is_managed(info["config"], "max_bytes"):
-        return math.inf
-    return int(limits.max_bytes - info["state"]["bytes"])
+def content_of(info: Info, incoming: Chunk) -> Chunk:
+    """Return what a stream holds once `incoming` has been written, if it drops nothing."""
+    return Chunk(info["state"]["messages"] + incoming.messages, info["state"]["bytes"] + incoming.size)
 
 
-def growth_of(info: Info, limits: EffectiveLimits, count: int, record_bytes: int) -> int:
+def room_of(info: Info, size: StreamSize) -> Room:
+    """Return what may be written to a stream before its `max_bytes` must be reviewed."""
+    if not _is_managed(info["config"], "max_bytes"):
+        return Room()
+    return size.room(info["config"]["max_bytes"], content_of(info, Chunk()))
+
+
+def growth_of(info: Info, size: StreamSize, count: int, record_bytes: int) -> int:
     """Estimate the bytes by which `count` more records enlarge a stream's files. It is 0 if that is unknown."""
     config, state = info["config"], info["state"]
     if (config.get("storage"), config.get("retention"), config.get("compression", "none")) != (
@@ -259,16 +279,21 @@ def growth_of(info: Info, limits: EffectiveLimits, count: int, record_bytes: int
         return 0
     if config["max_msgs"] > 0:
         count = min(count, config["max_msgs"] - state["messages"])
-    most = config["max_bytes"] - state["bytes"] if config["max_bytes"] > 0 else room_of(info, limits)
-    return int(max(min(count * record_bytes, most), 0))
+
+    limit = config["max_bytes"]
+    if size.channel_bytes and _is_managed(config, "max_bytes"):
+        # The limit rises with the backlog, but only for as many of its messages as the channel's limit admits.
+        admitted = size.channel_bytes // max(record_bytes - size.overhead, 1)
+        limit = max(limit, size.stepped(min(state["messages"] + count, admitted)))
+    growth: int = count * record_bytes
+    if limit > 0:
+        growth = min(growth, limit - state["bytes"])
+    return max(growth, 0)
 
 
-def limit_changes(info: Info, limits: EffectiveLimits, incoming_bytes: int) -> dict[str, int]:
-    """Return the limits of a stream that must change, if `incoming_bytes` are about to be written to it."""
+def limit_changes(info: Info, limits: EffectiveLimits) -> dict[str, int]:
+    """Return the settings of a stream that must change, except for `max_bytes`."""
     config, wanted = info["config"], _wanted(limits)
-    is_far_below = info["state"]["bytes"] + incoming_bytes < NEARLY_FULL * limits.max_bytes
-    if is_far_below and config["max_bytes"] < limits.max_bytes:
-        wanted["max_bytes"] = -1
     changes = {key: value for key, value in wanted.items() if value != config[key] and _is_managed(config, key)}
     # An existing stream may have `first_seq`, with which NATS 2.10 (no `_nats.ver`) purges it when it restarts.
     if info["state"]["first_seq"] <= config.get("first_seq", -1) and "_nats.ver" not in metadata_of(config):
@@ -276,15 +301,58 @@ def limit_changes(info: Info, limits: EffectiveLimits, incoming_bytes: int) -> d
     return changes
 
 
-async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits, incoming_bytes: int) -> Info:
-    """Apply a channel's limits to a stream that this server created, and return it. Raises JetStreamError."""
-    name, changes = info["config"]["name"], limit_changes(info, limits, incoming_bytes)
-    for key in sorted(changes, key=lambda key: key == "max_bytes"):  # a full disk refuses it, but needs the others
-        config = _with_limits(info["config"], {key: changes[key]})
+async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits) -> Info:
+    """Apply a channel's limits other than `max_bytes` to its stream, and return that. Raises JetStreamError."""
+    for key, value in limit_changes(info, limits).items():
+        info = await _update(jetstream, _with_limits(info["config"], {key: value}), key, limits)
+    return info
+
+
+async def resize(
+    jetstream: JetStream, info: Info, limits: EffectiveLimits, size: StreamSize, incoming: Chunk
+) -> tuple[Info, str]:
+    """Give a stream that this server created the `max_bytes` that it needs before `incoming` is written.
+
+    Return the stream, and JetStream's reason if it has refused a step, so that the stream has a smaller limit.
+    Raises JetStreamError if JetStream is unavailable, or refuses even the channel's own limit.
+    """
+    config = info["config"]
+    if not _is_managed(config, "max_bytes"):
+        return info, ""
+    # Streams of 0.15.0 lack the key, and have exactly their channel's limit.
+    former = metadata_of(config).get(CHANNEL_BYTES_KEY, "")
+    may_lower = limits.max_bytes < (int(former) if former.isdecimal() else config["max_bytes"])
+
+    # A lower limit leaves fewer messages, whose overhead permits a still lower one.
+    limit = config["max_bytes"]
+    while 0 < (wanted := size.limit_for(limit, content_of(info, incoming), may_lower=may_lower)) < limit:
+        info = await _update(jetstream, _with_size(info["config"], wanted, limits), "max_bytes", limits)
+        limit = wanted
+    if wanted == limit:
+        return info, ""
+
+    refusals: list[JetStreamError] = []
+    for attempt in (wanted, *size.fallbacks(limit, wanted)):
         try:
-            info = await _put(lambda fields: jetstream.request(f"STREAM.UPDATE.{name}", **fields), config, limits)
+            info = await _update(jetstream, _with_size(info["config"], attempt, limits), "max_bytes", limits)
         except JetStreamError as error:
-            raise JetStreamError(f"cannot set {key} of the stream: {_explained(error, limits)}", error.code) from error
-        shown = format_duration(changes[key]) if key == "max_age" else info["config"].get(key, 0)
-        logger.info('Set the limits of stream "%s": %s %s', name, key, shown)
+            if error.code in (0, CLUSTER_UNAVAILABLE):
+                raise
+            refusals.append(error)
+        else:
+            break
+    if refusals and info["config"]["max_bytes"] <= 0:
+        raise refusals[-1]
+    return info, str(refusals[0].__cause__) if refusals else ""
+
+
+async def _update(jetstream: JetStream, config: Info, key: str, limits: EffectiveLimits) -> Info:
+    """Send the configuration of a stream in which the setting `key` has changed. Raises JetStreamError."""
+    name = config["name"]
+    try:
+        info = await _put(lambda fields: jetstream.request(f"STREAM.UPDATE.{name}", **fields), config, limits)
+    except JetStreamError as error:
+        raise JetStreamError(f"cannot set {key} of the stream: {_explained(error, limits)}", error.code) from error
+    shown = format_duration(config[key]) if key == "max_age" else info["config"].get(key, 0)
+    logger.info('Set the limits of stream "%s": %s %s', name, key, shown)
     return info

@@ -11,6 +11,7 @@ import pytest
 from tests.conformance.cluster_steps import publish_again
 from tests.conformance.steps import Clients, join, payloads, publish_numbered, replicated, restart
 from tests.releases.streams import DEADLINE_S, publish_to_stream, pull, read_stream, request
+from tests.support.clients.jetstream import Application
 from tests.support.clients.message_requests import OK, ask
 from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.cluster.agreement import all_follow
@@ -191,7 +192,7 @@ async def test_acked_jobs_are_kept_until_they_are_mirrored_to_jetstream(tmp_path
                 client = await clients.connect()
                 worker = await client.subscribe("jobs", durable_name="d")
                 await publish_numbered(client, "jobs", 1)
-                await wait_stored(server, "jobs", 0, last=1)
+                await asyncio.to_thread(Application(server.url).settled, "jobs", 1)
                 hub.stop()
                 await publish_numbered(client, "jobs", 5, first=2)
                 await worker.wait_count(6)
@@ -201,9 +202,11 @@ async def test_acked_jobs_are_kept_until_they_are_mirrored_to_jetstream(tmp_path
                 await wait_stored(server, "other", 0, last=1)
                 assert (await client.publish("jobs", b"7")).error == FULL
                 hub.start()
-                await wait_stored(server, "jobs", 0, last=6)
+                await publish_when_free(client, "jobs", b"7")
                 async with await RawNats.connect(hub.url) as nats:
-                    assert await read_stream(nats, "jobs", b"6") == numbered(6)[1:]  # it has max_msgs too
+                    assert await read_stream(nats, "jobs", b"7") == numbered(7)[2:]  # it has max_msgs too
+                # The copies may not be on the hub's disk yet, so the queue has given up jobs only to make room.
+                await wait_stored(server, "jobs", 5, last=7)
 
 
 @pytest.mark.spec("B474")

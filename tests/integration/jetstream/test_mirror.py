@@ -262,18 +262,18 @@ async def test_mirror_sets_max_bytes_on_a_stream_only_when_the_stream_approaches
                 info = await eventually(
                     lambda: scene.api("STREAM.INFO.small-a"), lambda one, last=last: one["state"]["last_seq"] == last
                 )
-                assert info["state"]["bytes"] <= 20000
-            assert info["config"]["max_bytes"] == 20000
+                assert info["state"]["bytes"] <= 40000
+            assert 20000 < info["config"]["max_bytes"] <= 40000
             conf = tmp_path / "stan.conf"
             conf.write_text(
-                conf.read_text().replace("max_bytes: 20000", 'max_bytes: 30000, max_msgs: 9000, max_age: "1m"')
+                conf.read_text().replace("max_bytes: 20000", 'max_bytes: 50000, max_msgs: 9000, max_age: "1m"')
             )
             os.kill(server.pid, signal.SIGHUP)
             await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] == -1)
-            await scene.publish("small.a", *[b"x" * 500] * 20)
-            config = await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] == 30000)
+            await scene.publish("small.a", *[b"x" * 500] * 40)
+            config = await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] > 50000)
             assert (config["description"], config["max_msgs"], config["max_age"]) == ("mine", 5000, 60_000_000_000)
-            conf.write_text(conf.read_text().replace("30000", "1GB").replace('"1m"', '"30s"'))  # more than max_file
+            conf.write_text(conf.read_text().replace("50000", "1GB").replace('"1m"', '"30s"'))  # more than max_file
             os.kill(server.pid, signal.SIGHUP)
             await eventually(lambda: scene.config("small-a"), lambda one: one["max_age"] == 30_000_000_000)
 

@@ -53,7 +53,8 @@ def outage_of_a_work_queue(world: World) -> None:
     world.leave_durable(1.0)
     world.wait(3.0)
     world.site.start()
-    world.until(lambda: not world.checker.timeline.held(), "the mirrored messages were not removed", 30.0)
+    # The queue keeps them for the sync interval of an external JetStream, which is assumed to be two minutes.
+    world.until(lambda: not world.checker.timeline.held(), "the mirrored messages were not removed", 150.0)
 
 
 @scenario()

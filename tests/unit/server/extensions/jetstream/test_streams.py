@@ -7,6 +7,7 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.replicas import Replicas
+from server.extensions.jetstream.stream_size import StreamSize
 from server.extensions.jetstream.streams import Destination, Info, growth_of, limit_changes
 
 LIMITS = EffectiveLimits(0, 10, 1000, 1, 0)
@@ -19,24 +20,19 @@ def info(size: int = 0, first: int = 1, **config: object) -> Info:
 
 
 @pytest.mark.parametrize(
-    ("stream", "incoming", "changes"),
+    ("stream", "changes"),
     [
-        (info(500), 100, {}),
-        (info(500), 400, {"max_bytes": 1000}),
-        (info(500, max_bytes=500, metadata=CREATED | {"stan.max_bytes": "500"}), 0, {"max_bytes": -1}),
-        (info(500, max_bytes=1000, metadata=CREATED | {"stan.max_bytes": "1000"}), 0, {}),
-        (info(5000, metadata=None), 0, {}),
-        (info(900, max_bytes=5000, max_msgs=7), 0, {}),
-        (info(max_msgs=7, metadata=CREATED | {"stan.max_msgs": "7"}), 0, {"max_msgs": 10}),
-        (info(first_seq=1, metadata=None), 0, {"first_seq": 0}),
-        (info(first=2, first_seq=1, metadata=None), 0, {}),
-        (info(first_seq=1, metadata={"_nats.ver": "2.11.0"}), 0, {}),
+        (info(500), {}),
+        (info(5000, metadata=None), {}),
+        (info(900, max_bytes=5000, max_msgs=7), {}),
+        (info(max_msgs=7, metadata=CREATED | {"stan.max_msgs": "7"}), {"max_msgs": 10}),
+        (info(first_seq=1, metadata=None), {"first_seq": 0}),
+        (info(first=2, first_seq=1, metadata=None), {}),
+        (info(first_seq=1, metadata={"_nats.ver": "2.11.0"}), {}),
     ],
 )
-def test_stream_limits_follow_the_channel_unless_the_operator_set_them(
-    stream: Info, incoming: int, changes: dict[str, int]
-) -> None:
-    assert limit_changes(stream, LIMITS, incoming) == changes
+def test_stream_limits_follow_the_channel_unless_the_operator_set_them(stream: Info, changes: dict[str, int]) -> None:
+    assert limit_changes(stream, LIMITS) == changes
 
 
 def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
@@ -57,10 +53,12 @@ def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
         ({}, 1000),
         ({"max_msgs": 7}, 200),
         ({"max_bytes": 400}, 0),
+        ({"max_bytes": -1, "metadata": CREATED}, 350),  # 8 messages fit into the channel, and a step is spare
         ({"storage": "memory"}, 0),
         ({"compression": "s2"}, 0),
     ],
 )
 def test_backlog_needs_disk_space_only_up_to_the_limits_of_its_stream(changes, growth):
     config = {"storage": "file", "retention": "limits", "max_msgs": -1, "max_bytes": 10_000} | changes
-    assert growth_of({"config": config, "state": {"messages": 5, "bytes": 500}}, None, 10, 100) == growth
+    size = StreamSize(channel_bytes=400, overhead=50, count_max=20)
+    assert growth_of({"config": config, "state": {"messages": 5, "bytes": 500}}, size, 10, 100) == growth

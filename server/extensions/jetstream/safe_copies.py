@@ -1,0 +1,127 @@
+"""Decides which jobs a work queue may release because its mirror's stream has them safely (O1301, O1302).
+
+All sequences here are channel sequences, unless their names say otherwise.
+"""
+
+import asyncio
+import logging
+from typing import Any
+
+from server.errors import os_reason
+from server.extensions.jetstream.binding import Binding
+from server.extensions.jetstream.runner import Shared
+from server.extensions.jetstream.status import count_of
+from server.extensions.jetstream.stream_sync import PAUSE_S, StreamFiles, SyncPolicy, SyncProgress, is_urgent
+from store.entries.operations import MoveMark
+from store.machine.state import Channel
+
+logger = logging.getLogger(__name__)
+
+
+class SafeCopies:
+    """Follows the messages that JetStream confirms to one mirror until they are on disk."""
+
+    def __init__(self, shared: Shared, channel: Channel, first_uncopied: int) -> None:
+        """Begin at the checkpoint, which gives `first_uncopied`."""
+        self._shared = shared
+        self._port = shared.port
+        self._channel = channel
+        self.progress = SyncProgress(first_uncopied)
+        self.error = ""
+        """The reason why the last fsync failed, or ""."""
+        self._first_uncopied: int | None = None
+        """The first message that JetStream has not confirmed. None until the stream has been checked."""
+        self._stream = ""
+        self._policy = SyncPolicy(None, 0)
+        self._files = StreamFiles()
+        self._is_urgent_started = False
+        """Whether a task for an urgent fsync exists, but has not run yet."""
+
+    def attach(self, config: dict[str, Any]) -> None:
+        """Use the stream with the configuration `config`, which a check has just found."""
+        self._stream = config["name"]
+        self._policy = SyncPolicy.of(self._port.options, self._shared.embedded).for_stream(config)
+
+    def confirm(self, seq: int) -> None:
+        """Record that JetStream has just shown that it has the messages before `seq`."""
+        self._first_uncopied = seq
+        if self._policy.directory is None:
+            self.error = ""
+            self.progress.advance(seq, self._port.shell.monotonic_ns(), self._policy.interval_ns)
+        else:
+            self.sync_soon()
+
+    def rewind(self, seq: int) -> None:
+        """Record that the stream lacks the messages from `seq` on."""
+        self.progress.rewind(seq)
+        if self._first_uncopied is not None:
+            self._first_uncopied = min(self._first_uncopied, seq)
+
+    def sync_soon(self) -> None:
+        """Schedule an fsync if a work queue waits for one."""
+        progress, channel = self.progress, self._channel
+        is_scheduled = self._is_urgent_started or progress.syncing_to is not None
+        if self._first_uncopied is None or is_scheduled or self._policy.directory is None:
+            return
+        unsynced = self._first_uncopied - progress.first_unsynced
+        limits = self._port.configured_limits(channel.name)
+        if not limits.is_work_queue or (unsynced <= 0 and progress.is_verified):
+            return
+
+        # Until the first fsync, a moved durable holds all jobs.
+        waiting = unsynced if progress.is_verified else channel.count
+        if is_urgent(channel, limits, waiting) and not self.error:
+            self._is_urgent_started = True
+            self._port.shell.start(self._sync_urgently, f'Syncing stream "{self._stream}"', retry_s=PAUSE_S)
+        else:
+            self._shared.sync_rounds.add(self._sync)
+
+    async def _sync_urgently(self) -> None:
+        self._is_urgent_started = False
+        await self._sync()
+
+    async def _sync(self) -> None:
+        progress, policy = self.progress, self._policy
+        if progress.syncing_to is not None or policy.directory is None or not self._shared.serves(self._channel):
+            return
+
+        progress.syncing_to = self._first_uncopied  # later messages may be written after their file's fsync
+        try:
+            is_local = await asyncio.to_thread(self._files.sync, policy.directory, self._stream)
+        except OSError as error:
+            text = f"cannot fsync the stream's files, so the work queue keeps its jobs: {os_reason(error)}"
+            if text != self.error:
+                logger.warning('Stream "%s" of channel "%s": %s', self._stream, self._channel.name, text)
+            self.error = text
+        else:
+            assert progress.syncing_to is not None
+            self.error = ""
+            # An account can use the JetStream of another server, through a leaf node.
+            delay_ns = 0 if is_local else policy.interval_ns
+            progress.advance(progress.syncing_to, self._port.shell.monotonic_ns(), delay_ns)
+            if not is_local and policy is self._policy:
+                self._policy = SyncPolicy(None, policy.interval_ns)
+                self.confirm(self._first_uncopied or 0)
+        finally:
+            progress.syncing_to = None
+        self.sync_soon()
+
+
+def before_losses(last: int, binding: Binding, mark: MoveMark, first_stored: int) -> int:
+    """Return `last`, or the sequence before the first job of a moved durable that the stream is known to lack. Pure.
+
+    A loss does not count if it precedes the consumer's start, was accepted, or is no longer in the channel either.
+    """
+    ignored_to = max(mark.stream_seq - mark.offset - 1, mark.accepted_to, first_stored - 1)
+
+    lost = []
+    for stream_first, stream_last in binding.losses.ranges:
+        # Messages before the binding's start were mirrored with an earlier offset.
+        offset = binding.offset if stream_first >= binding.start + binding.offset else mark.offset
+        lost.append((stream_first - offset, stream_last - offset))
+    # Only the latest ranges are listed, so any earlier message may be lost too.
+    if lost and binding.losses.count > count_of(binding.losses.ranges):
+        lost.append((1, lost[0][0] - 1))
+
+    firsts = [max(low, ignored_to + 1) for low, high in (*lost, *binding.unmirrored) if high > ignored_to]
+    return min(last, min(firsts, default=last + 1) - 1)
