@@ -18,6 +18,7 @@ from typing import Final
 
 from store.entries.operations import (
     AdoptChannel,
+    MarkDurable,
     OfferChannel,
     Operation,
     ReceiveChannel,
@@ -71,9 +72,9 @@ def release(state: State, operation: ReleaseChannel) -> Result:
     return None
 
 
-def required_level(channel: Channel) -> int:
+def required_level(state: State, channel: Channel) -> int:
     """Return the feature level that a cluster group needs to receive all of `channel`, or 0 if any level will do."""
-    return max(part.level(channel) for part in PARTS)
+    return max(part.level(state, channel) for part in PARTS)
 
 
 def encode(state: State, channel: Channel, counts: Mapping[int, Mapping[int, int]] | None = None) -> tuple[int, bytes]:
@@ -170,12 +171,14 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
 
 
 def _drop_unsupported(state: State, consumers: Iterable[QueueGroup | Subscription]) -> None:
-    """Clear the redelivery delays and the active queue member, unless the cluster group uses feature level 6.
+    """Clear the fields whose feature level the cluster group has not used.
 
-    Until it does, the same entry may be applied by nodes that ignore these fields, and all must reach the same state.
+    Until it has, the same entry may be applied by nodes that ignore these fields, and all must reach the same state.
     """
-    if state.used_level < SetDelays.level:
-        for consumer in consumers:
+    for consumer in consumers:
+        if state.used_level < MarkDurable.level:
+            consumer.moved = None
+        if state.used_level < SetDelays.level:
             consumer.delays.clear()
             if isinstance(consumer, Subscription):
                 consumer.is_active = False

@@ -14,7 +14,7 @@ tests/unit/store/test_channel_parts.py fails if a field or a table is missing he
 from collections.abc import Iterable
 from typing import ClassVar, Final
 
-from store.entries.operations import Operation, SetExtensionState
+from store.entries.operations import MarkDurable, Operation, SetExtensionState
 from store.machine import extension_state, queue_groups, subscribers, subscriptions
 from store.machine.state import Changes, Channel, State
 from store.machine.subscribers_pb2 import Handover
@@ -44,7 +44,7 @@ class ChannelPart:
         """Return idempotent operations that recreate this part in the recipient's `channel` from the donor's data."""
         return ()
 
-    def level(self, channel: Channel) -> int:  # noqa: ARG002
+    def level(self, state: State, channel: Channel) -> int:  # noqa: ARG002
         """Return the feature level that a move's recipient needs to keep this part, or 0 if any level will do."""
         return 0
 
@@ -84,6 +84,10 @@ class Subscribers(ChannelPart):
             progress = b"" if subscription.queue_group else subscribers.encode_progress(subscription)
             handover.subscriptions.add(number=subscription.subscription_id, content=content, progress=progress)
 
+    def level(self, state: State, channel: Channel) -> int:
+        may_have_marks = state.used_level >= MarkDurable.level
+        return MarkDurable.level if may_have_marks and any(one.moved for one in state.consumers_of(channel)) else 0
+
 
 class ExtensionState(ChannelPart):
     """A channel's extension state. Values whose keys begin with `kept.` survive the deletion of the channel."""
@@ -105,7 +109,7 @@ class ExtensionState(ChannelPart):
         values = extension_state.decode(handover.extension_state)
         return [SetExtensionState(channel.channel_id, key, value) for key, value in values.items()]
 
-    def level(self, channel: Channel) -> int:
+    def level(self, _state: State, channel: Channel) -> int:
         return SetExtensionState.level if channel.extension_state else 0
 
 

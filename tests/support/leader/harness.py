@@ -29,7 +29,7 @@ from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
 from server.protocol import stan_pb2 as pb
 from store.entries import entry
-from store.entries.operations import Operation
+from store.entries.operations import FEATURE_LEVEL, Operation
 from store.errors import CorruptionError
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
@@ -406,7 +406,9 @@ class Leader:
                 held=None,
                 limit_warnings=LimitWarnings(),
                 cluster_tag=lambda: "",
-                feature_level=SimpleNamespace(claim=lambda _level: True, refusal=lambda _level: "waiting"),
+                feature_level=SimpleNamespace(
+                    claim=lambda _level: True, refusal=lambda _level: "waiting", in_effect=FEATURE_LEVEL
+                ),
             )
         )
 

@@ -161,4 +161,4 @@ def test_channel_move_transfers_every_part():
     assert values(copy, same) == values(source, same)
     for name in {*INDEXES} - CACHES - {"offered"}:
         assert len(getattr(recipient.state, name)) == len(getattr(donor, name))
-    assert channel_moves.required_level(source) == recipient.state.used_level == SetExtensionState.level
+    assert channel_moves.required_level(donor, source) == recipient.state.used_level == SetExtensionState.level

@@ -57,6 +57,13 @@ def test_feature_level_drops_again_if_a_node_stops_supporting_it_before_it_is_us
     assert (level.in_effect, level.used, level.accepts(MINIMUM_LEVEL)) == (MINIMUM_LEVEL, 0, True)
 
 
+@pytest.mark.spec("O692")
+def test_single_node_does_not_claim_a_level_that_its_release_lacks():
+    level = level_of({})
+    assert (level.claim(HIGHEST + 1), level.used) == (False, 0)
+    assert f"this release has level {HIGHEST}" in level.refusal(HIGHEST + 1)
+
+
 @pytest.mark.spec("O694")
 def test_leader_refuses_older_nodes_once_it_has_reserved_a_feature_level():
     """The leader reserves a level before it proposes an entry that needs it, so that no older node receives that entry.
