@@ -79,7 +79,11 @@ def lost_while_offline(record: Subscription | QueueGroup, first_seq: int) -> int
     The removed messages that are unsent or pending are not in `record.lost`. A dispatcher adds each of them in the log
     operation that also records it as acknowledged, so no message is counted twice. The total includes `record.lost`,
     and so the losses from before the durable went offline. All messages up to the *floor* are acknowledged.
+
+    A moved durable loses nothing, because its JetStream consumer reads the stream (O1283).
     """
+    if record.moved is not None:
+        return record.lost
     if isinstance(record, QueueGroup):
         holders = record.holders
         if first_seq <= holders.floor + 1:

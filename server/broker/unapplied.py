@@ -222,7 +222,7 @@ class UnappliedChanges:
         return None if is_being_removed else durable
 
     def may_change_mark(self, durable: Subscription | QueueGroup) -> bool:
-        """Return whether an unapplied operation resumes a moved durable, or replaces or clears its mark."""
+        """Return whether an unapplied operation resumes the durable, or sets or clears its `MoveMark`."""
         if isinstance(durable, QueueGroup):
             key = (durable.channel_id, durable.durable_name, durable.name)
             return durable.group_id in self._marking or key in self._by_key

@@ -32,6 +32,8 @@ def count_backlog(port: BrokerPort, channel: Channel, last: int, done: Callable[
         for name, first in awaited:
             add(name, len(_from(seqs, first)))
         for record in records:
+            if record.moved is not None and not record.moved.keeps_jobs:
+                continue  # its JetStream consumer reads the stream
             messages = 0
             for part in _unprocessed(record, seqs):
                 messages += part

@@ -424,6 +424,8 @@ class Administration:
 
         def applied(result: Result) -> None:
             self._unapplied.finish_marking(durable_id)
+            # After a rollback, the application gets the whole of `max_inactivity` to resume its durable.
+            self._sweeper.inactivity.note_activity(channel.channel_id)
             done(result)
 
         self._unapplied.begin_marking(durable_id)

@@ -31,7 +31,7 @@ from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
 from server.protocol.tokens import new_token
 from store.entries.message import timestamp_ns
-from store.entries.operations import CloseSubscription, Progress, Subscribe, Unsubscribe
+from store.entries.operations import CloseSubscription, MoveMark, Progress, Subscribe, Unsubscribe
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import DurableKey, Refusal, Result, State, group_key
 
@@ -216,7 +216,16 @@ class Subscriptions:
             )
 
         operation = self._operation(request, channel, subscription_id, last_sent, maybe_sent_to)
-        self._register(request, message, channel, operation, is_resumed=durable is not None)
+        moved = self._mark_cleared_by(operation)
+        self._register(request, message, channel, operation, is_resumed=durable is not None, moved=moved)
+
+    def _mark_cleared_by(self, operation: Subscribe) -> MoveMark | None:
+        """Return the mark of the moved durable that `operation` is the first to resume, or None."""
+        state = self.state
+        durable = state.groups_by_key.get(group_key(operation)) or state.subscriptions.get(operation.subscription_id)
+        if durable is None or durable.moved is None or self.unapplied.may_change_mark(durable):
+            return None
+        return durable.moved
 
     def _resume_unsubscribed(
         self, request: SubscriptionRequest, message: Message, channel: LiveChannel, received_ns: int
@@ -242,7 +251,7 @@ class Subscriptions:
         )
         last_sent = start if is_returning else former.floor
         operation = self._operation(request, channel, subscription_id, last_sent, sent_to)
-        self._register(request, message, channel, operation, is_resumed=True)
+        self._register(request, message, channel, operation, is_resumed=True, moved=former.moved)
         if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:
             return True  # it was refused at once
 
@@ -316,8 +325,12 @@ class Subscriptions:
         operation: Subscribe,
         *,
         is_resumed: bool,
+        moved: MoveMark | None,
     ) -> None:
-        """Propose a Subscribe operation. Once it is applied, reply to the client and start the delivery."""
+        """Propose a Subscribe operation. Once it is applied, reply to the client and start the delivery.
+
+        `moved` is the mark of the moved durable that it resumes, if any.
+        """
         self.unapplied.register(operation)
 
         def applied(result: Result) -> None:
@@ -335,6 +348,8 @@ class Subscriptions:
             subscription_log.started(
                 self.state, record, channel.name, request, is_resumed=is_resumed, now_ns=self.wall_ns()
             )
+            if moved is not None:
+                subscription_log.resumed_moved(self.state, record, moved)
             if not self.unapplied.is_ending(operation) and self.channels.get(channel.name) is not None:
                 self.delivery.start(record, channel)
                 self.skipped_jobs.report(operation)

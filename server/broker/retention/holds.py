@@ -2,10 +2,10 @@
 
 A *hold* is one reason to keep the messages from some sequence on. Its kind says who needs them:
 
-- consumer: a subscription or queue group that has not acknowledged them.
+- consumer: a subscription or queue group that has not finished them (see `finished_to`).
 - awaited: a durable that the `keep_for` setting lists, but that does not exist.
 - no_durable: the first durable to be created, while the channel has none.
-- mirror, move: a JetStream mirror, or the recipient of a channel move, that has not copied them yet.
+- mirror, move: a JetStream mirror, or the recipient of a channel move, that does not have them safely yet.
 - position: a durable that has unsubscribed and may return.
 
 The *mark* is the sequence after which messages are kept for durables that do not exist yet (see `QueueMark`).
@@ -36,6 +36,18 @@ class Hold(NamedTuple):
 def ack_floor(record: Record) -> int:
     """Return the sequence up to which the consumer has acknowledged every message."""
     return record.holders.floor if isinstance(record, QueueGroup) else record.floor
+
+
+def finished_to(record: Record, channel: Channel, channels: Channels | None, floor: int) -> int:
+    """Return the sequence up to which a work queue need not keep jobs for a consumer whose ack floor is `floor`.
+
+    A moved durable has also finished what its stream has safely, unless the operator wants its jobs kept (O1282).
+    """
+    if record.moved is None or record.moved.keeps_jobs:
+        return floor
+    if channels is None:  # a follower does not know the stream's progress, and removes nothing
+        return channel.last_seq
+    return max(floor, channels.bridge.safe_to(channel, record.moved))
 
 
 def full_name(record: Record | Subscribe) -> str:
@@ -69,11 +81,16 @@ def holds(
     channel: Channel,
     limits: EffectiveLimits,
     channels: Channels | None,
-    floor_of: Callable[[Record], int] = ack_floor,
+    floor_of: Callable[[Record], int] | None = None,
 ) -> Iterator[Hold]:
-    """Yield the holds that can make the channel refuse a publish. There is at least one."""
+    """Yield the holds that can make the channel refuse a publish. There is at least one.
+
+    `floor_of` replaces `finished_to`. A caller that removes messages needs it, to allow for unapplied operations.
+    """
     durables = [record for record in state.consumers_of(channel) if record.durable_name]
-    yield from (Hold(floor_of(record) + 1, "consumer", record) for record in durables)
+    for record in durables:
+        floor = floor_of(record) if floor_of else finished_to(record, channel, channels, ack_floor(record))
+        yield Hold(floor + 1, "consumer", record)
 
     present = set(map(full_name, durables)) if limits.keep_for else ()
     awaited = [name for name in limits.keep_for if name not in present]
@@ -88,20 +105,28 @@ def holds(
         return
     uncopied = channels.bridge.uncopied(channel)
     if uncopied.destination:
-        yield Hold(uncopied.first_seq, "mirror")
+        yield Hold(uncopied.first_unsynced, "mirror")
     if channel.name in state.offered:
         yield Hold(channels.by_name[channel.name].fetched_from, "move")
 
 
-def oldest_hold(state: State, channel: Channel, limits: EffectiveLimits, channels: Channels | None) -> Hold:
+def oldest_hold(
+    state: State,
+    channel: Channel,
+    limits: EffectiveLimits,
+    channels: Channels | None,
+    floor_of: Callable[[Record], int] | None = None,
+) -> Hold:
     """Return the hold with the lowest sequence, which bounds what `remove_acked` may remove.
 
-    Unlike `holds`, this includes positions and non-durable subscriptions, which count only while the channel has room.
-    This function does not check for room.
+    Unlike `holds`, this includes positions, non-durable subscriptions and the jobs whose copies may await JetStream's
+    periodic fsync. These count only while the channel has room, which this function does not check.
     """
     others = [Hold(ack_floor(one) + 1, "consumer", one) for one in state.consumers_of(channel) if not one.durable_name]
     if limits.remove_acked:
         positions = mark_of(state, channel, channels).departures.positions.values()
         # The leader sets `held_until_s` to 0 when that time has passed, so no clock is needed here.
         others += [Hold(one.floor + 1, "position") for one in positions if one.held_until_s]
-    return min([*holds(state, channel, limits, channels), *others], key=lambda hold: hold.seq)
+        if channels is not None and (first_recent := channels.bridge.uncopied(channel).first_recent):
+            others.append(Hold(first_recent, "mirror"))
+    return min([*holds(state, channel, limits, channels, floor_of), *others], key=lambda hold: hold.seq)

@@ -186,8 +186,13 @@ class Inactivity:
             self.start_timer()
 
     def has_consumers(self, channel: Channel) -> bool:
-        """Return whether the channel has a subscription that is online or being created, or a lagging mirror."""
-        return self.unapplied.has_online(channel) or self.channels.bridge.is_behind(channel)
+        """Return whether the channel has an online or new subscription, a lagging mirror, or a moved durable.
+
+        A moved durable's record is needed to recreate its JetStream consumer, and to roll the move back (O1283).
+        """
+        if self.unapplied.has_online(channel) or self.channels.bridge.is_behind(channel):
+            return True
+        return any(one.moved or self.unapplied.may_change_mark(one) for one in self.state.consumers_of(channel))
 
     def _activity_of(self, channel: Channel) -> tuple[int | None, ...]:
         """Return the channel's last sequence, time of last use and `max_inactivity`. A change cancels its deletion."""

@@ -75,7 +75,7 @@ class SkippedJobs:
             for one in map(self.state.subscriptions.__getitem__, channel.subscription_ids)
             if one.floor < new.last_sent
             and one.durable_name == new.durable_name
-            and not (one.is_online or one.queue_group)
+            and not (one.is_online or one.queue_group or one.moved)
             and self.unapplied.durable((one.client_id, one.channel_id, one.durable_name)) is one
             and any(one.acked.gaps(max(one.floor + 1, channel.first_seq), new.last_sent))
         ]

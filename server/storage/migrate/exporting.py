@@ -31,7 +31,7 @@ from store.constants import FILE_MESSAGE_OVERHEAD
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
 from store.entries.message import timestamp_ns
-from store.entries.operations import CloseClient
+from store.entries.operations import CloseClient, MoveMark
 from store.files.directory import FOREIGN_FILE
 from store.files.ownership import create_owned, hand_over
 from store.files.room import is_served, require_room, step_check
@@ -39,7 +39,7 @@ from store.files.system import sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
 from store.lmdb.environment import DATA_FILE
 from store.machine import clients
-from store.machine.state import Channel, Client, ClientSubjects, State
+from store.machine.state import Channel, Client, ClientSubjects, QueueGroup, State, Subscription
 from store.original import export
 from store.original.original_pb2 import ChannelSnapshot, Message, RaftSnapshot, ServerInfo
 from store.original.recovery import Change
@@ -291,6 +291,20 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
         yield "left out: its subscriptions' counts of deliveries and of lost messages"
     if any(plain.delays for plain in subscriptions) or any(group.delays for group in groups):
         yield "left out: the redelivery delays of its pending messages"
+    for durable in state.consumers_of(channel):
+        if durable.moved is not None:
+            yield _moved_note(durable, durable.moved)
+
+
+def _moved_note(durable: Subscription | QueueGroup, mark: MoveMark) -> str:
+    if isinstance(durable, QueueGroup):
+        name = quote(durable.full_name)
+    else:
+        name = f"{quote(durable.durable_name)} of client {quote(durable.client_id)}"
+    return (
+        f"the moved durable {name} is exported as an offline one, at its position before the move: what consumer "
+        f"{quote(mark.consumer)} of stream {quote(mark.stream)} has processed since is left out"
+    )
 
 
 def _runs(store: Store, channel: Channel, report: ExportReport, advance: Advance, *, fills_gaps: bool) -> Iterator[Run]:

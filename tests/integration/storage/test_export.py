@@ -10,7 +10,7 @@ import pytest
 from server.errors import DataError
 from server.protocol import stan_pb2 as pb
 from server.storage.migrate import exporting
-from store.entries.operations import SetDelays
+from store.entries.operations import CloseSubscription, MarkDurable, MoveMark, SetDelays
 from store.original.stored import read_snapshot
 from tests.conformance.steps import settle
 from tests.support.clients.jetstream import Application
@@ -21,6 +21,7 @@ from tests.support.network.nats_process import NatsProcess
 from tests.support.original.store import OriginalStore
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
+from tests.unit.store.builders import SETUP, START_NS, Machine, subscribe
 from tests.unit.store.progress_reports import pending
 
 
@@ -152,6 +153,16 @@ def test_delays_are_reported_as_left_out(group):
     machine.apply(SetDelays(1, ((2, 7),)))
     notes = exporting._differences(machine.state, machine.state.channels["foo"])
     assert "left out: the redelivery delays of its pending messages" in notes
+
+
+@pytest.mark.spec("O1285")
+@pytest.mark.parametrize(("group", "name"), [("", '"d" of client "me"'), ("g", '"d:g"')])
+def test_moved_durables_are_named_in_the_report(group, name):
+    machine = Machine(*SETUP, subscribe(1, durable="d", queue_group=group), CloseSubscription(1))
+    machine.apply(MarkDurable(1, START_NS, MoveMark("s", "c", 1, 0, 0, 0, keeps_jobs=False), 0))
+    (note,) = exporting._differences(machine.state, machine.state.channels["foo"])
+    assert note.startswith(f"the moved durable {name} is exported as an offline one")
+    assert 'consumer "c" of stream "s"' in note
 
 
 @pytest.mark.spec("O893")

@@ -18,6 +18,8 @@ from store.entries.operations import (
     InitCluster,
     LeaderLimits,
     Limits,
+    MarkDurable,
+    MoveMark,
     OfferChannel,
     Operation,
     Progress,
@@ -90,7 +92,7 @@ class RandomLog:
                 self.append(blocks) if self.random.random() < 0.5 else self.other()
                 for _ in range(self.random.randint(1, 4))
             ]
-            operations += self.extension_state() + self.delays()
+            operations += self.extension_state() + self.delays() + self.move_marks()
         entry = log_entry(len(self.entries) + 1, operations, blocks, term=1 + len(self.entries) // 5)
         self.entries.append(entry)
         self.machine.apply(*operations, blocks=blocks)
@@ -125,6 +127,23 @@ class RandomLog:
             for number, (floor, last) in spans.items()
             if random.random() < (0.3 if floor < last else 0.01)
         ]
+
+    def move_marks(self) -> list[Operation]:
+        """Generate operations that mark and unmark durables. Some are refused, as are all for other subscriptions."""
+        state = self.machine.state
+        random = Random(f"marks {len(self.entries)} {state.next_subscription_id}")  # as in `counts`
+        offline_since = {number: plain.offline_since_ns for number, plain in state.subscriptions.items()}
+        offline_since |= {number: group.last_member.offline_since_ns for number, group in state.groups.items()}
+
+        operations: list[Operation] = []
+        for number, since_ns in offline_since.items():
+            if random.random() < 0.2:
+                mark = MoveMark(
+                    "s", f"c{number}", random.randrange(9), random.randint(-9, 9), 7, 1, random.random() < 0.5
+                )
+                first_seq_max = random.choice([0, 1, 999])
+                operations.append(MarkDurable(number, since_ns, random.choice([mark, mark, None]), first_seq_max))
+        return operations
 
     def create(self) -> Operation:
         state, random = self.machine.state, self.random

@@ -1,0 +1,216 @@
+"""How work queues, inactivity and the counts of lost messages treat a durable that has moved to JetStream."""
+
+from contextlib import contextmanager
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from server.broker.channels import ChannelBridge, Uncopied
+from server.broker.recent_counts import lost_while_offline
+from server.broker.requests.administration import Administration
+from server.broker.retention.holds import ack_floor, holds
+from server.config.model import StoreLimits
+from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import Requester
+from store.entries.operations import MoveMark
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import apply_all
+
+MARK = MoveMark("stream", "worker", stream_seq=1, offset=0, stream_time_ns=1, accepted_to=0, keeps_jobs=False)
+KEEPING = replace(MARK, keeps_jobs=True)
+
+
+class Stream(ChannelBridge):
+    """A bridge whose progress the test sets."""
+
+    def __init__(self):
+        self.safe = 0
+        self.progress = Uncopied()
+
+    def safe_to(self, _channel, _mark):
+        return self.safe
+
+    def uncopied(self, _channel):
+        return self.progress
+
+
+class Scene:
+    """A leader whose channel `foo` has one offline durable."""
+
+    def __init__(self, leader, group):
+        self.leader = leader
+        self.stream = leader.leadership.components.channels.bridge = Stream()
+        self.client = leader.client()
+        self.options = {"durable": "d", "group": group, "start": pb.NewOnly}
+        self.results = []
+        self.client.subscribe("foo", "old", **self.options)
+        self.client.end("subclose", "foo", "old")
+
+    @property
+    def channel(self):
+        return self.leader.channel("foo")
+
+    @property
+    def durable(self):
+        return self.leader.store.state.consumers_of(self.channel)[0]
+
+    @property
+    def admin(self):
+        components = self.leader.leadership.components
+        return Administration(components.clients, components.subscriptions)
+
+    def mark(self, mark=MARK):
+        self.admin.mark_durable(self.durable, mark, Requester(), self.results.append)
+        self.leader.loop.run()
+
+    def unmark(self, first_seq_max):
+        self.admin.unmark_durable(self.durable, first_seq_max, Requester(), self.results.append)
+        self.leader.loop.run()
+
+    def resume(self, inbox="new"):
+        self.leader.feed(self.client.subscribe_bytes("foo", inbox, **self.options))
+
+    def first_after_sweeps(self, safe):
+        self.stream.safe = safe
+        self.leader.loop.move(2)
+        return self.channel.first_seq
+
+
+@pytest.fixture(params=["", "g"])
+def group(request):
+    return request.param
+
+
+@pytest.fixture
+def scene_with(group):
+    @contextmanager
+    def scene(**limits):
+        with leading(limits=StoreLimits(**limits), hb_interval_ns=10**15) as leader:
+            yield Scene(leader, group)
+
+    return scene
+
+
+@pytest.mark.spec("O1282")
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_queue_removes_what_the_stream_has_safely(scene_with, group, is_listed):
+    name = "d:g" if group else "d"
+    with scene_with(remove_acked=True, keep_for=(name,) if is_listed else ()) as scene:
+        scene.client.publish("foo", 5)
+        assert scene.first_after_sweeps(safe=3) == 1
+        scene.mark()
+        assert [scene.first_after_sweeps(safe) for safe in (0, 3, 5)] == [1, 4, 6]
+        assert (ack_floor(scene.durable), lost_while_offline(scene.durable, 6)) == (0, 0)
+
+
+@pytest.mark.spec("O1282")
+@pytest.mark.parametrize(("mark", "safe", "last_seq"), [(MARK, 0, 3), (MARK, 2, 5), (KEEPING, 2, 3)])
+def test_full_queue_displaces_only_what_the_stream_has_safely(scene_with, mark, safe, last_seq):
+    with scene_with(refuse_when_full=True, max_msgs=3) as scene:
+        scene.mark(mark)
+        scene.client.publish("foo", 3)
+        scene.stream.safe = safe
+        for _ in range(3):
+            scene.client.publish("foo")
+        assert scene.channel.last_seq == last_seq
+
+
+@pytest.mark.spec("B471")
+def test_recent_copies_delay_removal_but_only_unsynced_ones_refuse_publishes(scene_with):
+    with scene_with(remove_acked=True, refuse_when_full=True, max_msgs=4) as scene:
+        scene.mark()
+        scene.client.publish("foo", 4)
+        scene.stream.progress = Uncopied("stream", first_seq=5, first_unsynced=4, first_recent=2)
+        assert scene.first_after_sweeps(safe=4) == 2
+        for _ in range(4):
+            scene.client.publish("foo")
+        assert (scene.channel.first_seq, scene.channel.last_seq) == (4, 7)
+
+
+@pytest.mark.spec("O1282")
+@pytest.mark.parametrize("change", ["rollback", "resume", "keep"])
+def test_durable_holds_its_jobs_as_soon_as_its_return_is_proposed(scene_with, change):
+    with scene_with(remove_acked=True) as scene:
+        scene.mark()
+        scene.client.publish("foo", 5)
+        scene.leader.log.is_applying_at_once = False
+        {"rollback": lambda: scene.unmark(1), "resume": scene.resume, "keep": lambda: scene.mark(KEEPING)}[change]()
+        scene.stream.safe = 5
+        scene.leader.loop.move(1.5)
+        apply_all(scene.leader)
+        assert (scene.channel.count, any(scene.results)) == (5, False)
+
+
+@pytest.mark.parametrize(("mark", "seq"), [(MARK, 4), (KEEPING, 1)])
+def test_follower_sees_jobs_held_only_if_they_are_kept_on_purpose(scene_with, mark, seq):
+    with scene_with(remove_acked=True) as scene:
+        scene.mark(mark)
+        scene.client.publish("foo", 3)
+        limits = scene.leader.options.limits.rules().limits_of("foo")
+        assert [hold.seq for hold in holds(scene.leader.store.state, scene.channel, limits, None)] == [seq]
+
+
+@pytest.mark.spec("O1281", "O1283")
+@pytest.mark.parametrize(("way_back", "lost"), [("checked", 0), ("forced", 3), ("resumed", 3)])
+def test_removed_messages_count_as_lost_only_after_an_unchecked_return(scene_with, caplog, way_back, lost):
+    with scene_with(max_msgs=2) as scene:
+        scene.mark()
+        scene.client.publish("foo", 5)
+        if way_back != "resumed":
+            scene.unmark(4 if way_back == "checked" else None)
+        scene.resume()
+        scene.leader.loop.move(1)
+        assert (scene.leader.seqs("new"), scene.durable.lost, scene.durable.moved) == ([4, 5], lost, None)
+        warnings = [line for line in caplog.messages if "has resumed the moved durable" in line]
+        assert len(warnings) == (way_back == "resumed")
+        assert all('consumer "worker"' in line and "has removed 3 of its messages" in line for line in warnings)
+
+
+@pytest.mark.spec("O1283")
+def test_inactivity_spares_the_channel_and_starts_again_at_a_rollback(scene_with):
+    with scene_with(max_inactivity_ns=10 * 10**9) as scene:
+        channels = scene.leader.store.state.channels
+        scene.mark()
+        for _ in range(39):
+            scene.leader.loop.move(1)
+        scene.unmark(1)
+        for _ in range(9):
+            scene.leader.loop.move(1)
+        assert "foo" in channels
+        scene.leader.loop.move(3)
+        assert "foo" not in channels
+
+
+@pytest.mark.spec("O1282")
+@pytest.mark.parametrize("seed", range(10))
+def test_random_moves_and_rollbacks_remove_no_job_that_nobody_has(scene_with, seed):
+    """While entries are applied late, a job is removed only if the stream had it for a moved durable."""
+    random = Random(seed)
+    with scene_with(remove_acked=True, refuse_when_full=True, max_msgs=6) as scene:
+        leader = scene.leader
+        leader.log.is_applying_at_once = False
+
+        def copy():
+            scene.stream.safe = random.randint(scene.stream.safe, scene.channel.last_seq)
+
+        def apply_one():
+            first_seq = scene.channel.first_seq
+            was_following = scene.durable.moved == MARK
+            if leader.log.proposed:
+                leader.log.apply_next()
+            if scene.channel.first_seq > first_seq:
+                assert scene.channel.first_seq - 1 <= scene.stream.safe
+                assert was_following
+
+        actions = [
+            lambda: scene.client.publish("foo"),
+            lambda: scene.mark(random.choice([MARK, MARK, KEEPING])),
+            lambda: scene.unmark(scene.channel.first_seq),
+            lambda: leader.loop.move(1.1),
+            copy,
+            apply_one,
+        ]
+        for action in random.choices(actions, weights=(3, 2, 1, 2, 2, 6), k=150):
+            action()
+        assert scene.channel.first_seq > 1
