@@ -8,13 +8,15 @@ from typing import Any, Final
 from rich.console import Console
 
 from server.admin.terminal.columns import Column, Columns
-from server.config.channel_limits import EffectiveLimits
+from server.config.channel_limits import EffectiveLimits, is_literal
 from server.config.channel_settings import CHANNEL_SETTINGS, ORIGINAL_SETTINGS, ChannelSetting
+from server.config.jetstream import JetStreamOptions
 from server.config.model import Options
 from server.config.nats_checks import lower_keys
 from server.config.nats_urls import ANY_HOST, PORT_RANDOM
 from server.config.option import FlagKind
 from server.config.units import format_duration
+from server.extensions.jetstream.names import candidates
 from server.nats import address
 from server.nats.embedded.command import join
 
@@ -55,7 +57,10 @@ def document(options: Options) -> Document:
         },
         "ft_group": options.ft_group or None,
         "partitioning": options.partitioning,
-        "jetstream": options.jetstream.model_dump(include={"mirror", "streams", "source", "refuse_publishes"}),
+        "jetstream": {
+            **options.jetstream.model_dump(include={"mirror", "streams", "source", "refuse_publishes"}),
+            "mirror_targets": list(_mirror_targets(options.jetstream)),
+        },
         "nats_servers": [address.parse(url).url for url in options.nats_urls],
         "listens": dict(_listen_addresses(options)),
         "store_limits": {
@@ -81,7 +86,6 @@ def text(config: Document) -> str:
         "cluster log": cluster.get("log_path"),
         "fault tolerance group": config["ft_group"],
         "channels mirrored in JetStream": ", ".join(config["jetstream"]["mirror"]),
-        "names of their streams": ", ".join(config["jetstream"]["streams"]),
         "channels with a stream as source": ", ".join(config["jetstream"]["source"]),
         "publishes to channels with a source": publishes if config["jetstream"]["source"] else "",
         "NATS server": ", ".join(config["nats_servers"]) or "embedded",
@@ -98,6 +102,7 @@ def text(config: Document) -> str:
     ]
     tables = (
         Columns((Column("setting"), Column("value")), [(name, value) for name, value in rows.items() if value]),
+        *_mirror_table(config["jetstream"]["mirror_targets"]),
         Columns(
             (Column("channels"), *(Column(setting.key, is_number=True) for setting in shown)),
             [(channel, *(_cell(setting, entry) for setting in shown)) for channel, entry in channels.items()],
@@ -108,6 +113,23 @@ def text(config: Document) -> str:
         Console(file=output, width=_LINE_MAX).print(table)
         output.write("\n")
     return output.getvalue()
+
+
+def _mirror_targets(jetstream: JetStreamOptions) -> Iterator[Document]:
+    """Yield the subject and preferred stream name of each mirrored channel or pattern. A pattern has no one stream."""
+    chosen = jetstream.stream_names()
+    sources = jetstream.sources()
+    for channel in dict.fromkeys((*jetstream.mirror, *chosen)):
+        if channel not in sources:
+            stream = chosen.get(channel, candidates(channel)[0]) if is_literal(channel) else None
+            yield {"channel": channel, "subject": jetstream.prefix + channel, "stream": stream}
+
+
+def _mirror_table(targets: list[Document]) -> Iterator[Columns]:
+    """Yield the table of the mirrors, if there are any."""
+    if targets:
+        rows = [(one["channel"], one["subject"], one["stream"] or "(named after each channel)") for one in targets]
+        yield Columns((Column("mirrored channels"), Column("subject"), Column("stream")), rows)
 
 
 def _limits(limits: EffectiveLimits) -> Document:

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from server.config import isolation, nats_jetstream
+from server.config import isolation, jetstream_routes, nats_jetstream
 from server.config.client_tls import ClientTls
 from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
@@ -145,6 +145,7 @@ def _build_options(
             "https_cert": tls.get("cert_file", "") if isinstance(tls, dict) else "",
             "https_key": tls.get("key_file", "") if isinstance(tls, dict) else "",
             "nats_server_binary": environ.get(binary.VARIABLE) or None,
+            "is_isolated": bool(environ.get(isolation.DIRECTORY_VARIABLE)),
         }
     )
     check_work_queues(options.limits)
@@ -165,6 +166,7 @@ def _build_options(
         *((files.misplaced,) if files.misplaced and not options.jetstream.is_used else ()),
         *options.jetstream.warnings(),
         *nats_jetstream.warnings(options),
+        *jetstream_routes.warnings(options),
         *client_tls.warnings(),
         *encryption.warnings(),
         *secret_warnings,

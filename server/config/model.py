@@ -168,6 +168,8 @@ class Options(Frozen):
     console_payloads: bool = default("console_payloads")
     reload_certificates: bool = default("reload_certificates")
     nats_server_binary: str | None = None
+    is_isolated: bool = False
+    """Whether this is an isolated server of `stan.testing`, whose data need not outlive the test."""
     cluster: ClusterOptions | None = None
     """The clustering options, or None for a standalone server. Not allowed with the MEMORY store (O40, O400)."""
     ft_group: str = default("ft_group")

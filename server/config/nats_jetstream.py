@@ -60,6 +60,11 @@ def mirrors_to_embedded(options: Options) -> bool:
     return nats.is_enabled and not ours.url and ours.domain in ("", nats.domain)
 
 
+def has_embedded_streams(options: Options) -> bool:
+    """Return whether there is a mirror or source, and its stream is in the embedded JetStream."""
+    return options.jetstream.is_used and mirrors_to_embedded(options)
+
+
 @dataclass(frozen=True, slots=True)
 class Identity:
     """The embedded NATS server's server name and cluster name. Both are empty if it is not in a NATS cluster."""

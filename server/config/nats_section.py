@@ -31,9 +31,12 @@ from .streaming_section import Settings, converted, error_at, find_section, syno
 from .units import quote
 from .unknown_keys import TOP, suggestion
 
-ACCOUNT_KEYS: Final = (
-    "accounts", "operator", "operators", "root", "roots", "root_operator", "root_operators", "trusted", "trusted_keys",
+OPERATOR_KEYS: Final = (
+    "operator", "operators", "root", "roots", "root_operator", "root_operators", "trusted", "trusted_keys",
 )  # fmt: skip
+"""The keys that put NATS in operator mode, in which JWTs define the accounts."""
+
+ACCOUNT_KEYS: Final = ("accounts", *OPERATOR_KEYS)
 """The keys that define NATS accounts, or the operators who issue them."""
 CREDENTIAL_KEYS: Final = {
     "user": "nats_login.user",

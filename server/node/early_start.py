@@ -128,6 +128,7 @@ class EarlyStart:
         child = self.listeners.child
         monitoring = self.listeners.monitoring
         if child is not None and not self.shutdown.is_requested:
+            stream_storage.record_accounts(self.reloader.options, self.reloader.stream_storage)
             url = f"nats://{join(self.reloader.options.host, child.port)}"
             self.notifications.listening(nats=[url], monitoring=[] if monitoring is None else [monitoring.url])
 

@@ -34,7 +34,8 @@ _COMMENT: Final = """\
 # For a complete configuration, run nats-streaming-server with this node's options and --print_nats_config.
 """
 _KEY_COMMENT: Final = "# JS_KEY is the key in your NATS settings, or else the output of `stan-admin jetstream key`.\n"
-_MANUAL: Final = "`stan-admin manual jetstream/storage move-streams-to-another-server-or-cluster`"
+
+MOVE_MANUAL: Final = "`stan-admin manual jetstream/storage move-streams-to-another-server-or-cluster`"
 
 
 def check_identity(directory: Path, identity: Identity) -> None:
@@ -42,7 +43,7 @@ def check_identity(directory: Path, identity: Identity) -> None:
     if (count := len(streams(directory))) and (conflict := _conflict(directory, identity)):
         raise DataError(
             f"JetStream directory {quote(str(directory))} has streams ({count}) {conflict}. To keep the streams and"
-            f" consumers under the new settings, see {_MANUAL}. To start without them, move the directory away"
+            f" consumers under the new settings, see {MOVE_MANUAL}. To start without them, move the directory away"
         )
 
 

@@ -4,6 +4,7 @@ jetstream/ACCOUNT/streams/STREAM/   a stream, with its consumers in obs/
 jetstream/ACCOUNT/_js_/GROUP/       the Raft log of a clustered JetStream, in the format of a stream
 key/                                this server's key for the streams, if it has encrypted them
 stan-streams.conf                   the NATS settings with which the streams were last used
+stan-accounts.json                  the NATS accounts that were configured when the streams were last used
 nats-server.version                 the version of nats-server that this server last started on the streams
 conversion/                         the old and the new copy of a stream whose encryption is being changed
 """
@@ -26,6 +27,7 @@ LOCATION_FILE: Final = "jetstream.path"
 """The file in a data directory that names the JetStream directory, if that is somewhere else."""
 
 CONFIG_FILE: Final = "stan-streams.conf"
+ACCOUNTS_FILE: Final = "stan-accounts.json"
 VERSION_FILE: Final = "nats-server.version"
 KEY_DIRECTORY: Final = "key"
 CONVERSION_DIRECTORY: Final = "conversion"

@@ -174,8 +174,7 @@ def test_encrypted_streams_are_served_with_the_key_from_the_environment(tmp_path
 @pytest.mark.spec("O768")
 def test_streams_of_a_server_with_an_sql_store_are_found(tmp_path: Path, has_store_dir: bool) -> None:
     options = sql_options("postgres", databases.created("postgres"))
-    if has_store_dir:
-        options += ("--store_dir", str(tmp_path / "streams"))
+    options += ("--store_dir" if has_store_dir else "--dir", str(tmp_path / "streams"))
     with configured(tmp_path, MIRROR, *options, store="SQL") as server:
         app = Application(server.url)
         app.publish("orders", "1", "2")

@@ -8,10 +8,14 @@ from pathlib import Path
 import pytest
 
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.isolation import DIRECTORY_VARIABLE
+from server.storage.streams.accounts import recorded_accounts
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import page
 from tests.support.network.nats_process import NatsProcess
 from tests.support.servers.embedded_streams import MIRROR, SECRET, assert_complete, configured, contents, fill
+from tests.support.servers.failed_starts import fatal_line, refused_start
+from tests.support.servers.sql_servers import sql_options
 
 STALL = re.compile("took|processing time")
 """Matches the warnings that nats-server logs on a busy machine."""
@@ -73,11 +77,53 @@ def test_streams_are_encrypted_and_stay_readable(tmp_path: Path) -> None:
 
 
 @pytest.mark.spec("O759")
-def test_jetstream_files_of_a_memory_store_are_private_encrypted_and_removed_on_exit(tmp_path: Path) -> None:
-    with configured(tmp_path, MIRROR, "--encrypt", store="MEMORY", **{KEY_VARIABLE: "one"}) as server:
+def test_temporary_streams_of_a_test_server_are_private_encrypted_and_removed_on_exit(tmp_path: Path) -> None:
+    variables = {KEY_VARIABLE: "one", DIRECTORY_VARIABLE: str(tmp_path)}
+    with configured(tmp_path, MIRROR, "--encrypt", store="MEMORY", **variables) as server:
         fill(server.url)
         (private,) = (tmp_path / "tmp").glob("*/streams")
         assert private.parent.stat().st_mode & 0o077 == 0
         assert list(private.rglob("*.blk"))
         assert files_with(SECRET, private) == []
     assert list((tmp_path / "tmp").iterdir()) == []
+
+
+@pytest.mark.spec("O1307")
+def test_mirror_without_a_file_store_needs_a_directory_and_then_keeps_its_consumers(tmp_path: Path) -> None:
+    sql = sql_options("postgres", f"host={tmp_path} dbname=unused")
+    for options in ((), sql):
+        assert "--store_dir" in fatal_line(refused_start(configured(tmp_path, MIRROR, *options, store="MEMORY")))
+
+    with configured(tmp_path, MIRROR, "--store_dir", str(tmp_path / "streams"), store="MEMORY") as server:
+        fill(server.url)
+        server.stop()
+        server.start()
+        assert_complete(server.url)
+
+
+@pytest.mark.spec("O1308")
+def test_accounts_that_would_hide_the_streams_are_refused(tmp_path: Path) -> None:
+    ops = "OPS { users: [{ user: ops, password: two }] }"
+    shop = "SHOP { jetstream: enabled, users: [{ user: shop, password: one }] }"
+    only_system = f"{MIRROR}accounts {{ {ops} }}, system_account: OPS"
+    both = f"{MIRROR}accounts {{ {ops}, {shop} }}, system_account: OPS, no_auth_user: shop"
+    with configured(tmp_path, MIRROR) as server:
+        fill(server.url)
+        (tmp_path / "stan.conf").write_text(both)
+        os.kill(server.pid, signal.SIGHUP)
+        server.wait_for_log("adding only a system account works")
+        assert_complete(server.url)
+    assert 'of the account "$G"' in fatal_line(refused_start(configured(tmp_path, both)))
+    with configured(tmp_path, only_system) as server:
+        assert_complete(server.url)
+
+    # The last advice of the refusal gives the streams up. Those of an account that a reload adds are protected too.
+    (tmp_path / "data" / "jetstream" / "jetstream" / "$G").rename(tmp_path / "moved")
+    with configured(tmp_path, both) as server:
+        fill(server.url)
+        bank = "BANK { jetstream: enabled, users: [{ user: bank, password: three }] }"
+        (tmp_path / "stan.conf").write_text(both.replace(shop, f"{shop}, {bank}"))
+        os.kill(server.pid, signal.SIGHUP)
+        server.wait_for_log("Reloaded: NATS server")
+        assert recorded_accounts(tmp_path / "data" / "jetstream") == {"SHOP", "BANK"}
+    assert 'of the account "SHOP"' in fatal_line(refused_start(configured(tmp_path, MIRROR)))

@@ -143,3 +143,30 @@ def test_mistyped_limit_fails_but_other_unknown_keys_do_not(
     config.write_text(f'streaming {{ nats_server_url: "nats://127.0.0.1:1", {text} }}')
     assert run(evaluate({"c": str(config)}, {}), as_json=False) == status
     assert ("correct or remove the key" in capfd.readouterr().err) == bool(status)
+
+
+@pytest.mark.spec("O1307", "O1309")
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("streaming { jetstream { mirror: [a] } }", "name a persistent directory with --store_dir"),
+        (
+            "streaming { dir: data, jetstream { mirror: [a] } }, server_name: a, cluster { port: 6222 }",
+            "but has no routes",
+        ),
+    ],
+)
+def test_config_check_refuses_a_mirror_that_cannot_start(
+    text: str, error: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert check(text, tmp_path) == 1
+    assert error in capfd.readouterr().err
+
+
+@pytest.mark.spec("O1308")
+def test_streams_of_a_missing_account_cause_a_warning(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    stream = tmp_path / "jetstream" / "$G" / "streams" / "s"
+    stream.mkdir(parents=True)
+    (stream / "meta.inf").touch()
+    assert check(f'jetstream {{ store_dir: "{tmp_path}" }}, accounts {{ SHOP {{}} }}', tmp_path) == 0
+    assert 'has streams (1) of the account "$G"' in capfd.readouterr().err

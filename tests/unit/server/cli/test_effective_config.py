@@ -57,7 +57,13 @@ def test_cluster_configuration_shows_inherited_limits_and_resolved_directories(
         "cluster": {"group": None, "node_id": "a", "peers": ("b", "c"), "log_path": "/log"},
         "ft_group": None,
         "partitioning": False,
-        "jetstream": {"mirror": ("a.>",), "streams": (), "source": (), "refuse_publishes": True},
+        "jetstream": {
+            "mirror": ("a.>",),
+            "streams": (),
+            "source": (),
+            "refuse_publishes": True,
+            "mirror_targets": [{"channel": "a.>", "subject": "a.>", "stream": None}],
+        },
         "nats_servers": [],
         "listens": {
             "clients": "nats://127.0.0.1:-1",
@@ -181,3 +187,18 @@ def test_work_queue_settings_have_a_column_only_if_they_are_used(tmp_path: Path)
     *_, names, others, _ = text(document(options("--remove_acked --keep_for a,b:g"))).splitlines()
     assert (names.split()[-1], others.split()[-2:]) == ("keep_for", ["a", "b:g"])
     assert text(document(options(""))).splitlines()[-3].split()[-1] == "max_inactivity"
+
+
+@pytest.mark.spec("O107")
+def test_each_mirror_is_shown_with_its_subject_and_stream(tmp_path: Path) -> None:
+    """A prefix without a final dot is easy to overlook."""
+    mirrors = 'prefix: js, mirror: [orders.eu, "bills.>"], streams: ["bills.us=US", "bills.eu=EU"]'
+    (tmp_path / "c").write_text(f'streaming {{ jetstream {{ {mirrors}, source: ["bills.eu=EU"] }} }}')
+    settings, table, *_ = text(document(options("", tmp_path / "c"))).split("\n\n")
+    assert [line.split(maxsplit=2) for line in map(str.strip, table.splitlines()[1:])] == [
+        ["orders.eu", "jsorders.eu", "orders-eu"],
+        ["bills.>", "jsbills.>", "(named after each channel)"],
+        ["bills.us", "jsbills.us", "US"],
+    ]
+    assert "publishes to channels with a source refused" in " ".join(settings.split())
+    assert "publishes" not in text(document(options("")))

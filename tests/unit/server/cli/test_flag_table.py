@@ -100,7 +100,15 @@ NEITHER = {
     "demands_login",
 }
 """Fields that are made of several values, or come from the environment."""
-DERIVED = {"https_cert", "https_key", "nats_trace_verbose", "cluster.secret", "encryption.given_digest", *NEITHER}
+DERIVED = {
+    "https_cert",
+    "https_key",
+    "nats_trace_verbose",
+    "cluster.secret",
+    "encryption.given_digest",
+    "is_isolated",
+    *NEITHER,
+}
 
 
 def fields() -> dict[str, object]:

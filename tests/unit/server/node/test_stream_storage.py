@@ -11,15 +11,16 @@ from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.isolation import DIRECTORY_VARIABLE
 from server.config.model import Evaluation
 from server.errors import DataError, OptionError
 from server.nats.embedded import binary
 from server.node.component_options import child_config
-from server.node.stream_storage import StreamStorage, check_reload, prepare
+from server.node.stream_storage import StreamStorage, check_reload, prepare, record_accounts
 from server.storage.streams import encryption
 from server.storage.streams.encryption import check_streams
 from server.storage.streams.file_format import copy_store, is_encrypted_with
-from server.storage.streams.layout import CONFIG_FILE, NEWEST_TESTED, has_key, record_version
+from server.storage.streams.layout import ACCOUNTS_FILE, CONFIG_FILE, NEWEST_TESTED, has_key, record_version
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import open_key_file
 from store.encryption.operator_key import OperatorKey
@@ -28,6 +29,8 @@ from store.files.directory import DirectoryLock
 from tests.support.servers.warm_python import ROOT
 
 MIRROR = 'streaming { jetstream { mirror: ["orders"] } }\n'
+HUB_MIRROR = 'streaming { jetstream { mirror: ["orders"], domain: hub } }\n'
+"""A mirror that enables the embedded JetStream, but has its stream in another."""
 FILE = "-st FILE -dir data"
 SQL = "-st SQL -sql_driver postgres -sql_source dbname=stan"
 STREAMS = Path("data/jetstream")
@@ -50,8 +53,8 @@ def prepared(words: str, text: str = MIRROR, key: str = "", old_key: str = "") -
     return prepare(evaluated(words, text, key, old_key).options)
 
 
-def make_stream(directory: Path) -> Path:
-    stream = directory / "jetstream" / "$G" / "streams" / "s"
+def make_stream(directory: Path, account: str = "$G") -> Path:
+    stream = directory / "jetstream" / account / "streams" / "s"
     (stream / "msgs").mkdir(parents=True)
     (stream / "meta.inf").write_text("{}")
     (stream / "msgs" / "1.blk").write_text("payload")
@@ -85,10 +88,10 @@ def test_an_sql_store_without_a_directory_keeps_streams_in_a_stable_temporary_on
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The streams must survive a restart, as the channels do."""
-    directory = prepared(SQL).directory
+    directory = prepared(SQL, HUB_MIRROR).directory
     assert directory is not None
     assert directory.stat().st_mode & 0o077 == 0
-    assert prepared(SQL).directory == directory != prepared(f"{SQL} -cid other").directory
+    assert prepared(SQL, HUB_MIRROR).directory == directory != prepared(f"{SQL} -cid other", HUB_MIRROR).directory
     assert f'temporary directory "{directory}"' in caplog.text
 
 
@@ -102,8 +105,8 @@ def test_streams_that_an_earlier_release_left_in_the_shared_directory_stay_in_us
     """
     make_stream(tmp_path / "nats")
     assert prepared(FILE) == StreamStorage(STREAMS)
-    assert prepared("") == StreamStorage(is_temporary=True)
-    assert prepared(SQL) == prepared(f"{FILE} -js") == StreamStorage()
+    assert prepared("", HUB_MIRROR) == StreamStorage(is_temporary=True)
+    assert prepared(SQL, HUB_MIRROR) == prepared(f"{FILE} -js", HUB_MIRROR) == StreamStorage()
     assert f'keeps using the streams in the shared temporary directory "{tmp_path}/nats"' in caplog.text
 
 
@@ -388,3 +391,110 @@ def test_old_stream_is_durably_deleted_after_its_replacement_is_durable(monkeypa
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append((os.fstat(descriptor).st_ino, old.exists())))
     encryption.clean_up(STREAMS)
     assert synced == [(stream.parent.stat().st_ino, True), (STREAMS.stat().st_ino, False)]
+
+
+@pytest.mark.spec("O1307")
+@pytest.mark.parametrize("text", [MIRROR, 'streaming { jetstream { source: ["a=A"] } }'])
+@pytest.mark.parametrize("words", ["", "-js", SQL])
+def test_mirror_or_source_is_refused_without_a_lasting_directory(words: str, text: str) -> None:
+    with pytest.raises(OptionError, match="temporary directory: name a persistent directory with --store_dir or --dir"):
+        prepared(words, text)
+    assert [path.name for path in Path().iterdir()] == ["stan.conf"]
+    assert prepared(f"{words} -sd js", text) == StreamStorage(Path("js"))
+    assert prepared(f"{words} -dir data", text) == StreamStorage(STREAMS)
+    assert prepared(f"{words} -ns nats://127.0.0.1:7", text) == StreamStorage()
+
+
+@pytest.mark.spec("O1307")
+def test_refusal_names_the_temporary_directory_that_has_the_streams(tmp_path: Path) -> None:
+    make_stream(tmp_path / "nats")
+    for words in (SQL, f"{FILE} -js"):
+        with pytest.raises(OptionError, match=f'the streams are now in "{tmp_path}/nats"'):
+            prepared(words)
+
+    (tmp_path / "nats").rename("moved")
+    former = prepared(SQL, HUB_MIRROR).directory
+    assert former is not None
+    make_stream(former)
+    with pytest.raises(OptionError, match=f'the streams are now in "{former}"'):
+        prepared(SQL)
+
+
+@pytest.mark.spec("O1307")
+def test_isolated_test_server_may_have_temporary_streams(tmp_path: Path) -> None:
+    Path("stan.conf").write_text(MIRROR)
+    options = evaluate({"c": "stan.conf"}, {DIRECTORY_VARIABLE: str(tmp_path)}).options
+    assert prepare(options) == StreamStorage(is_temporary=True)
+
+
+@pytest.mark.spec("O1307")
+@pytest.mark.parametrize(
+    ("words", "before", "error"),
+    [("", "store_dir: js", "in a temporary directory"), (FILE, "jetstream: false", "needs store_dir or a restart")],
+)
+def test_reload_cannot_leave_a_mirror_without_a_lasting_directory(words: str, before: str, error: str) -> None:
+    old = evaluated(words, MIRROR + before).options
+    with pytest.raises(OptionError, match=error):
+        check_reload(old, evaluated(words).options, prepare(old))
+
+
+SHOP = "accounts { SHOP { jetstream: enabled } }"
+
+
+@pytest.mark.spec("O1308")
+@pytest.mark.parametrize(
+    ("before", "owners", "after", "missing"),
+    [
+        ("", ["$G"], SHOP, "$G"),
+        ("", ["$G"], "accounts: [SHOP]", "$G"),
+        ("", ["$G"], "accounts { OPS {} }", "$G"),
+        ("", ["$G"], "accounts { OPS {} }, system_account: OPS", ""),
+        ("", ["$G"], 'accounts { "$SYS" {} }', ""),
+        ("", ["$G"], "accounts { READER = { publish: a }, OPS { default_permissions: $READER } }, system: OPS", ""),
+        ("", ["$G"], "operator: operator.jwt", ""),
+        ("", ["$G"], SHOP + ", jetstream: false", ""),
+        ("", [], SHOP, ""),
+        (SHOP, ["SHOP"], "", "SHOP"),
+        (SHOP, ["SHOP"], SHOP.replace("SHOP", "shop"), "SHOP"),
+        (SHOP, ["SHOP"], "accounts { SHOP {}, BANK {} }", ""),
+        (SHOP, ["$G", "BANK"], SHOP, ""),
+        ("operator: operator.jwt", ["KEY", "$G"], SHOP, ""),
+    ],
+)
+def test_account_with_streams_cannot_vanish(before: str, owners: list[str], after: str, missing: str) -> None:
+    old, new = (evaluated(FILE, MIRROR + text).options for text in (before, after))
+    storage = prepare(old)
+    record_accounts(old, storage)
+    for account in owners:
+        make_stream(STREAMS, account)
+
+    if not missing:
+        check_reload(old, new, storage)
+        prepare(new)
+        return
+    with pytest.raises(DataError) as start:
+        prepare(new)
+    with pytest.raises(OptionError) as reload:
+        check_reload(old, new, storage)
+    assert str(start.value) == str(reload.value)
+    assert f'has streams (1) of the account "{missing}"' in str(start.value)
+
+    (STREAMS / "jetstream" / missing).rename("moved")
+    assert prepare(new) == storage
+
+
+@pytest.mark.spec("O1308")
+@pytest.mark.parametrize("record", [None, "", "[]"])
+def test_without_a_record_only_the_global_account_is_checked(record: str | None) -> None:
+    """An installation that began to use its accounts under an earlier release must still start."""
+    make_stream(STREAMS, "BANK")
+    if record is not None:
+        (STREAMS / ACCOUNTS_FILE).write_text(record)
+    prepared(FILE, MIRROR + SHOP)
+
+    make_stream(STREAMS)
+    with pytest.raises(DataError, match="adding only a system account works"):
+        prepared(FILE, MIRROR + SHOP)
+
+    make_stream(STREAMS, "SHOP")
+    prepared(FILE, MIRROR + SHOP)
