@@ -25,6 +25,11 @@ def sql(**values: object) -> dict[str, Any]:
     return {"type": "sql", "sql": values}
 
 
+def copying(**jetstream: object) -> dict[str, Any]:
+    """Return the chart values with this `jetstream` section of the streaming server."""
+    return {"stan": {"config": {"jetstream": jetstream}}}
+
+
 def after_former_chart(values: dict[str, Any]) -> list[Manifest]:
     """Render the Helm release `bus` with former-chart.yaml, followed by these values."""
 
@@ -61,6 +66,24 @@ def test_configuration_rendered_by_the_chart_passes_the_server_configuration_che
     assert (status, text.endswith(VALID)) == (0, True), text
     expected = ("no effect", 'write_deadline "5s" is raised to "10s"')
     assert [line for line in text.splitlines()[:-1] if not any(one in line for one in expected)] == []
+
+
+@pytest.mark.spec("O1307", "O1309")
+@pytest.mark.parametrize(
+    ("given", "has_route_port"),
+    [
+        (copying(mirror=["a"]), False),
+        (copying(mirror=["a"]) | {"cluster": {"extraRoutes": ["nats://127.0.0.1:7"]}}, True),
+        (copying(mirror=["a"]) | {"store": {"type": "memory"}, "nats": {"config": {"store_dir": "/streams"}}}, False),
+        (copying(mirror=["a"], url="nats://127.0.0.1:7") | {"store": {"type": "memory"}}, True),
+    ],
+)
+def test_single_server_can_mirror(given: dict[str, Any], tmp_path: Path, *, has_route_port: bool) -> None:
+    objects = render(given)
+    assert ("0.0.0.0:6222" in the("ConfigMap", objects)["data"]["stan.conf"]) is has_route_port
+    (pod,) = prepare(objects, tmp_path / "pods", hosts={})
+    status, text = check_configuration(pod)
+    assert status == 0, text
 
 
 @pytest.mark.spec("O1000")
@@ -149,6 +172,9 @@ def test_chart_passes_helm_lint(values: dict[str, Any]) -> None:
         ({"maintenance": ["compact"], "store": {"type": "memory"}}, "maintenance: requires store.type=file"),
         ({"maintenance": ["compact", "--decompress"], "store": {"file": {"compress": True}}}, "would compress again"),
         ({"nats": {"externalAccess": True}}, "set service.type=LoadBalancer"),
+        (copying(mirror=["a"]) | {"store": {"type": "memory"}}, "stan.config.jetstream: without a volume"),
+        (copying(mirror=["a"]) | {"store": {"volume": {"enabled": False}}}, "are lost with the pod"),
+        (copying(source=["a=A"]) | {"store": sql(source="dbname=a")}, "set nats.config.store_dir"),
     ],
 )
 def test_chart_rejects_invalid_values_with_an_explanatory_error(values: dict[str, Any], expected: str) -> None:

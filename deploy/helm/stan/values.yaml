@@ -50,6 +50,7 @@ stan:
   auth: {}
   # Any other key of the `streaming` section, such as hb_interval: 10s
   # With allow_data_requests: true, stan-admin in a pod reaches JetStream and other cluster groups without --server local://.
+  # A mirror or source in `jetstream` needs a volume. With one replica and no cluster.extraRoutes, it closes the route port.
   config: {}
   securityContext:
     allowPrivilegeEscalation: false

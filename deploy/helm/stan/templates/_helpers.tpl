@@ -57,6 +57,18 @@ partitioning without a cluster group name.
 {{- if or (eq .Values.store.type "file") (include "stan.clustered" .) -}}yes{{- end -}}
 {{- end -}}
 
+{{/* "yes" if a mirror or source has its stream in the embedded JetStream, otherwise an empty string. */}}
+{{- define "stan.embedsStreams" -}}
+{{- $ours := (.Values.stan.config).jetstream | default dict -}}
+{{- $section := (.Values.nats.config).jetstream -}}
+{{- $ownDomain := "" -}}
+{{- if kindIs "map" $section -}}{{- $ownDomain = $section.domain | default "" -}}{{- end -}}
+{{- if kindIs "map" $ours -}}
+{{- $isExternal := or .Values.stan.nats.url $ours.url (and $ours.domain (ne $ours.domain $ownDomain)) -}}
+{{- if and (or $ours.mirror $ours.source) (not $isExternal) -}}yes{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The name of the data volume and of its claim template. */}}
 {{- define "stan.volume" -}}
 {{- if .Values.formerChart -}}{{ include "stan.name" . }}-pvc{{- else -}}data{{- end -}}

@@ -48,6 +48,7 @@
 {{- end -}}
 {{- end -}}
 {{- if eq $store.type "sql" -}}{{- include "stan.refuse.sql" . -}}{{- end -}}
+{{- if include "stan.embedsStreams" . -}}{{- include "stan.refuse.streams" . -}}{{- end -}}
 {{- if and $store.encryption.enabled (not $store.encryption.secret) -}}
 {{- fail "store.encryption.enabled: set store.encryption.secret to the secret that holds the key" -}}
 {{- end -}}
@@ -118,6 +119,18 @@
 {{- fail "formerChart: this Helm release was not installed with the former chart: omit former-chart.yaml" -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The embedded JetStream's streams must outlive the pod. A directory that the values name is presumed to be on a volume. */}}
+{{- define "stan.refuse.streams" -}}
+{{- $nats := .Values.nats.config | default dict -}}
+{{- $directory := or $nats.store_dir $nats.storedir .Values.stan.config.dir -}}
+{{- if kindIs "map" $nats.jetstream -}}
+{{- $directory = or $directory $nats.jetstream.store_dir $nats.jetstream.storedir $nats.jetstream.store -}}
+{{- end -}}
+{{- if not (or $directory (and (include "stan.disk" .) .Values.store.volume.enabled)) -}}
+{{- fail "stan.config.jetstream: without a volume, the streams and consumers of a mirror or source are lost with the pod: use store.type=file with store.volume.enabled=true, set nats.config.store_dir to a path in extraVolumeMounts, or name an external JetStream in stan.config.jetstream.url" -}}
 {{- end -}}
 {{- end -}}
 

@@ -1,9 +1,12 @@
 {{/*
 "yes" if the chart configures routes, otherwise an empty string. A single server of the former chart has no route port, and no network
-policy that would protect one.
+policy that would protect one. Nor has a single server with embedded streams, because JetStream refuses a route port without routes.
+A partition keeps the port, since other Helm releases may connect to it.
 */}}
 {{- define "stan.routed" -}}
-{{- $needsPort := or (not .Values.formerChart) (gt (int .Values.stan.replicas) 1) .Values.cluster.extraRoutes -}}
+{{- $hasRoutes := or (gt (int .Values.stan.replicas) 1) .Values.cluster.extraRoutes -}}
+{{- $isStandaloneJetStream := and (include "stan.embedsStreams" .) (not .Values.store.partitioning.enabled) -}}
+{{- $needsPort := or $hasRoutes (not (or .Values.formerChart $isStandaloneJetStream)) -}}
 {{- if and $needsPort (not .Values.stan.nats.url) -}}yes{{- end -}}
 {{- end -}}
 
