@@ -70,6 +70,10 @@ Creation = CreateChannel | ReceiveChannel
 class LevelClaims(Protocol):
     """Decides whether the cluster's feature level allows an operation. `FeatureLevel` implements it."""
 
+    @property
+    def in_effect(self) -> int:
+        """The highest level of the operations that may be proposed now."""
+
     def claim(self, level: int) -> bool:
         """Return whether operations of this feature level may be proposed from now on."""
 
