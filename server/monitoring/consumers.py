@@ -43,6 +43,9 @@ def pending(record: Record, first: int = 1) -> Iterator[int]:
 
 
 def lag(record: Record, channel: Channel) -> int:
+    """Return the number of stored messages that have yet to be sent. A moved durable waits for none."""
+    if record.moved is not None:
+        return 0
     return max(channel.last_seq + 1 - max(unsettled(record).stop, channel.first_seq), 0)
 
 
@@ -50,9 +53,16 @@ def is_online(record: Record) -> bool:
     return bool(record.members) if isinstance(record, QueueGroup) else record.is_online
 
 
+def moved_to(record: Record) -> str:
+    """Return the JetStream consumer of a moved durable as STREAM/CONSUMER, or "" for any other consumer."""
+    return "" if record.moved is None else f"{record.moved.stream}/{record.moved.consumer}"
+
+
 def holder_kind(hold: Hold) -> str:
     if hold.record is None:
         return hold.kind
+    if hold.record.moved is not None:
+        return "moved"
     return "online" if is_online(hold.record) else "offline"
 
 

@@ -31,6 +31,8 @@ Counting = Generator[Fragment, None, dict[str, int]]
 
 def of_consumer(record: Record, channel: Channel) -> Generator[Fragment, None, int]:
     """Count the stored messages that a consumer has neither acknowledged nor given up, whether sent or not."""
+    if record.moved is not None:
+        return 0
     count = lag(record, channel)
     sent = unsettled(record)  # a message that is sent during the count is already in `count`
     first = max(sent.start, channel.first_seq)
@@ -53,6 +55,8 @@ def of_consumer(record: Record, channel: Channel) -> Generator[Fragment, None, i
 
 def _of_in_order(record: Record, channel: Channel) -> int | None:
     """Return `of_consumer` in one step, or None if the consumer may have acknowledged messages above its ack floor."""
+    if record.moved is not None:
+        return 0  # or an autoscaler would start the old workers, which would resume the durable
     if isinstance(record, QueueGroup):
         floor = record.holders.floor
         if floor < record.holders.last:

@@ -152,6 +152,8 @@ def _find(state: State, channel: Channel, query: Mapping[str, str]) -> Generator
 
 def _pending(record: Record) -> Generator[Fragment, None, tuple[list[tuple[int, int]], Counter[int]]]:
     """Return the oldest pending sequences with their slots, and the number of pending messages of each slot."""
+    if record.moved is not None:  # its JetStream consumer has taken them over
+        return [], Counter()
     if not isinstance(record, QueueGroup):
         gaps = record.acked.gaps(record.floor + 1, record.last_sent)
         seqs = islice(chain.from_iterable(range(first, last + 1) for first, last in gaps), ROWS_MAX)
@@ -189,6 +191,7 @@ def _consumer(source: MonitoringSource, channel: Channel, record: Record, connec
     return {
         "id": key,
         "title": consumers.describe(ConsumerNames.of(channel.name, record)),
+        "moved_to": consumers.moved_to(record),
         "lag": consumers.lag(record, channel),
         "oldest": next((seq for seq, promise in promises.items() if not promise), consumers.unsettled(record).start),
         "no_progress_s": None if dispatcher is None else consumers.no_progress_s(dispatcher),

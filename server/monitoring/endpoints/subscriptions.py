@@ -8,7 +8,15 @@ from collections.abc import Generator, Iterable, Mapping
 from itertools import chain, islice
 from typing import Final
 
-from server.monitoring.consumers import active_slot, id_of, no_progress_s, promise_in_force, retry_in_s, unsettled
+from server.monitoring.consumers import (
+    active_slot,
+    id_of,
+    moved_to,
+    no_progress_s,
+    promise_in_force,
+    retry_in_s,
+    unsettled,
+)
 from server.monitoring.counts import lost_count
 from server.monitoring.json_text import Fields, encode
 from server.monitoring.response import Fragment
@@ -115,7 +123,7 @@ class SubscriptionWriter:
                 is_durable=True,
                 is_offline=True,
                 last_sent=entry.holders.last,
-                pending_count=sum(pending.values()),
+                pending_count=0 if entry.moved else sum(pending.values()),
                 losses=losses,
             )
             return Fragment(text, cost_us + self._format_us)
@@ -141,7 +149,7 @@ class SubscriptionWriter:
             is_durable=is_durable,
             is_offline=is_offline,
             last_sent=entry.last_sent,
-            pending_count=entry.last_sent - entry.floor - entry.acked.count(),
+            pending_count=0 if entry.moved else entry.last_sent - entry.floor - entry.acked.count(),
             losses=losses,
         )
         return Fragment(text, len(entry.acked) * RANGE_US + self._format_us)
@@ -150,6 +158,8 @@ class SubscriptionWriter:
         """Return JSON fields for `owner`'s lost messages and, unless 0, the values that only the leader has."""
         channel = self._channels.get(owner.channel_id)
         fields: Fields = {"lost_count": lost_count(owner, channel, self._dispatchers)}
+        if owner.moved is not None:
+            return fields | self._moved_fields(owner)
         if counts := self._given_up.get(id_of(owner)):
             totals = (("dead_letter_count", counts.dead_letters.total), ("dropped_count", counts.dropped.total))
             fields |= {key: total for key, total in totals if total}
@@ -161,6 +171,12 @@ class SubscriptionWriter:
             if channel is not None:
                 activity = self._activities.of(owner, channel)._asdict()
                 fields |= {key: value for key, value in activity.items() if value is not None}
+        return fields
+
+    def _moved_fields(self, durable: Entry) -> Fields:
+        fields: Fields = {"moved_to": moved_to(durable)}
+        if self._progress_at_ns is not None:
+            fields["state"] = "moved"
         return fields
 
     def _pending_by_slot(self, group: QueueGroup) -> tuple[Mapping[int, int], float]:

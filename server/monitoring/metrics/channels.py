@@ -125,13 +125,13 @@ NSS_SUBSCRIPTIONS: Final[Columns] = (
 SUBSCRIPTIONS: Final[Columns] = (
     _gauge(
         "stan_subscription_lag_messages",
-        "Stored messages not yet sent to the subscription or queue group.",
+        "Stored messages not yet sent to the subscription or queue group. 0 for a moved durable.",
         _SUBSCRIPTION,
         "messages",
     ),
     _gauge(
         "stan_subscription_pending_messages",
-        "Messages sent to the subscription or queue group and not yet acknowledged.",
+        "Messages sent to the subscription or queue group and not yet acknowledged. 0 for a moved durable.",
         _SUBSCRIPTION,
         "messages",
     ),
@@ -316,12 +316,14 @@ class _Subscriptions:
 
     def _add(self, record: Subscription) -> None:
         name, channel = self._channels[record.channel_id]
-        pending = record.last_sent - record.floor - record.acked.count()
+        is_moved = record.moved is not None
+        pending = 0 if is_moved else record.last_sent - record.floor - record.acked.count()
         is_stalled = record.is_online and pending >= record.max_in_flight
         client_id, durable_name = escaped(record.client_id), escaped(record.durable_name)
         self._add_row(name, record, "", durable_name, last_sent=record.last_sent, pending=pending)
         labels = _shared_labels(name, client_id, durable_name, "", record.subscription_id)
-        lag, lost = _lag(channel, record.last_sent), lost_count(record, channel, self._dispatchers)
+        lag = 0 if is_moved else _lag(channel, record.last_sent)
+        lost = lost_count(record, channel, self._dispatchers)
         self.shared_rows.add(labels, lag, pending, int(is_stalled), int(record.is_online), lost)
         if pending:
             self._add_oldest(labels, record)
@@ -339,14 +341,16 @@ class _Subscriptions:
         name, channel = self._channels[group.channel_id]
         members, last_sent = list(group.members.values()), group.holders.last
         queue_name, durable_name = escaped(group.name), escaped(group.durable_name)
-        held: Mapping[int, int] = group.holders.counts() if group.holders.floor < last_sent else {}
+        is_moved = group.moved is not None
+        held: Mapping[int, int] = group.holders.counts() if group.holders.floor < last_sent and not is_moved else {}
         pending = sum(held.values())
         dispatcher = self._dispatchers.get(group.group_id)
         combine = all if dispatcher is None or dispatcher.role is None else any  # a standby gets no messages
         is_stalled = bool(members) and combine(held.get(member.slot, 0) >= member.max_in_flight for member in members)
         labels = _shared_labels(name, "", durable_name, queue_name, group.group_id)
         lost = lost_count(group, channel, self._dispatchers)
-        self.shared_rows.add(labels, _lag(channel, last_sent), pending, int(is_stalled), len(members), lost)
+        lag = 0 if is_moved else _lag(channel, last_sent)
+        self.shared_rows.add(labels, lag, pending, int(is_stalled), len(members), lost)
         if pending:
             self._add_oldest(labels, group)
         yield SUBSCRIPTION_US + group.holders.size * SEQUENCE_US

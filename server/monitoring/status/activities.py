@@ -8,7 +8,7 @@ from server.monitoring import consumers
 from store.machine.state import Channel
 
 from .activity import Activity, classify
-from .facts import LeaderFacts, WaitingMessages
+from .facts import LeaderFacts, WaitingMessages, problems_of_copy
 
 STATES: Final = {"stuck": "stuck", "late_acks": "late_acks", "unresponsive": ""}
 """The state that each kind of finding gives its consumer. An unresponsive client has a separate field."""
@@ -40,6 +40,8 @@ class Activities:
         return cls(problem, rates, unresponsive)
 
     def of(self, record: consumers.Record, channel: Channel) -> Activity:
+        if record.moved is not None:
+            return Activity("moved")
         key = consumers.id_of(record)
         has_backlog = bool(consumers.unsettled(record) or consumers.lag(record, channel))
         is_online = consumers.is_online(record)
@@ -57,6 +59,6 @@ UNCHECKED: Final = Activities.from_findings({}, None, _unmeasured)
 def reported(leader: LeaderFacts) -> Activities:
     """Return a follower's knowledge. If the leader's report omits problems, any unlisted consumer could have one."""
     listed = sum(map(len, (leader.unowned, leader.stale, leader.future, leader.losses, leader.backlogs)))
-    listed += sum(bool(copy.trouble) for copy in leader.copies) + sum(bool(move.error) for move in leader.moves)
+    listed += sum(map(problems_of_copy, leader.copies)) + sum(bool(move.error) for move in leader.moves)
     findings = {one.consumer_id: one for one in leader.backlogs if one.kind in STATES}
     return Activities.from_findings(findings, "" if listed >= leader.problem_count else None, _unmeasured)

@@ -1,4 +1,7 @@
-"""Finds stuck consumers, endangered backlogs, dead letters and work queues that are held back (O850-O852, O895)."""
+"""Finds stuck consumers, endangered backlogs, dead letters and work queues that are held back (O850-O852, O895).
+
+A moved durable is neither stuck nor endangered. Its JetStream consumer is checked instead (O1297, O1298).
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -12,6 +15,7 @@ from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import holds, mark_of
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits
+from server.extensions.jetstream.status import CONSUMER_UNCHECKED
 from server.monitoring.consumers import (
     NAME_MAX,
     Record,
@@ -31,6 +35,7 @@ from store.machine.state import Channel, QueueGroup, State, Subscription
 
 from .activity import SPAN_NS
 from .facts import WaitingMessages
+from .moved_durables import finding_kind, hold_reason, waits_for_mirror
 from .problems import SAME_KIND_MAX
 from .stuck_search import StuckSearch
 
@@ -42,9 +47,13 @@ KINDS: Final = (
     "dead_letters_waiting",
     "held_back",
     "settings_inherited",
+    "consumer_missing",
+    "consumer_cut_off",
+    "consumer_unchecked",
 )
 
-ABSENT: Final = ("offline", "awaited")
+ABSENT: Final = ("offline", "awaited", "moved")
+"""The holders that do no work, and are therefore reported as soon as they hold a job."""
 
 LIMIT_SHARE: Final = 0.8
 """The share of a channel limit at which the backlog of an offline durable or a work queue is reported."""
@@ -124,7 +133,9 @@ class BacklogSearch:
             consumers: list[Record] = list(records.values())
             for record in consumers:
                 channel = state.channels_by_id.get(record.channel_id)
-                if channel is not None and not (isinstance(record, Subscription) and record.group_id):
+                if channel is not None and record.moved is not None:
+                    self._examine_moved(record, channel)
+                elif channel is not None and not (isinstance(record, Subscription) and record.group_id):
                     key, sent = id_of(record), unsettled(record)
                     self._examine(record, channel, key, sent.start)
                     is_active = sent.start <= channel.last_seq or channel.last_timestamp_ns > recent_ns
@@ -161,7 +172,8 @@ class BacklogSearch:
         if not (limits.is_work_queue and channel.count):
             return
         self._cost_us += FINDING_US + 2 * STEP_US * (len(channel.subscription_ids) + len(channel.group_ids))
-        first, *others = sorted(holds(state, channel, limits, channels), key=attrgetter("seq"))
+        by_age = sorted(holds(state, channel, limits, channels), key=attrgetter("seq"))
+        first, *others = (hold for hold in by_age if not waits_for_mirror(hold, channel, channels))
         has_refused = channels is not None and channels.by_name[channel.name].has_refused
         names = Counter(one.record.durable_name for one in (first, *others) if isinstance(one.record, Subscription))
         mark = None
@@ -174,6 +186,8 @@ class BacklogSearch:
                 if holder == "offline" and isinstance(hold.record, Subscription):
                     mark = mark or mark_of(state, channel, channels)
                     backlog = replace(backlog, absence=_absence(hold.record, mark, names))
+                elif hold.record is not None and hold.record.moved is not None:
+                    backlog = replace(backlog, reason=hold_reason(hold.record.moved, channel, channels))
                 self._found(backlog if hold.record is None else self._with_consumer(backlog, hold.record))
 
     def _with_consumer(self, backlog: WaitingMessages, record: Record) -> WaitingMessages:
@@ -186,9 +200,23 @@ class BacklogSearch:
         promise = promise_in_force(record, self._source.dispatchers().get(id_of(record)), backlog.oldest, now_ns)
         return replace(backlog, retry_ns=promise.until_ns) if promise and retry_in_s(promise, now_ns) else backlog
 
+    def _examine_moved(self, durable: Record, channel: Channel) -> None:
+        oldest = unsettled(durable).start
+        self._note_processed(channel, oldest - 1)
+        self._cost_us += FINDING_US
+        channels = self._source.registry_of(channel.name)
+        problem = CONSUMER_UNCHECKED if channels is None else channels.bridge.consumer_problem(id_of(durable))
+        if problem:
+            finding = WaitingMessages(finding_kind(problem), channel.name, 0, oldest, reason=problem)
+            self._found(self._with_consumer(finding, durable))
+
+    def _note_processed(self, channel: Channel, floor: int) -> None:
+        if floor > self._processed.get(channel.channel_id, 0):
+            self._processed[channel.channel_id] = floor
+
     def _examine(self, record: Record, channel: Channel, key: int, oldest: int) -> None:
-        if record.durable_name and oldest - 1 > self._processed.get(channel.channel_id, 0):
-            self._processed[channel.channel_id] = oldest - 1
+        if record.durable_name:
+            self._note_processed(channel, oldest - 1)
         if oldest > channel.last_seq:
             return
         self._cost_us += FINDING_US

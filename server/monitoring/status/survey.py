@@ -24,7 +24,7 @@ from store.machine.state import Channel, State
 
 from .activities import UNCHECKED, Activities
 from .backlogs import KINDS, BacklogSearch
-from .facts import FutureTimestamp, LateAcks, LeaderFacts, RecentLoss, UnfinishedMove, WaitingMessages
+from .facts import FutureTimestamp, LateAcks, LeaderFacts, RecentLoss, UnfinishedMove, WaitingMessages, problems_of_copy
 from .losses import CONSUMER_US, Loss, LossTotals, visit
 from .meters import Meters
 from .problems import REFUSALS, SAME_KIND_MAX, copy_name
@@ -56,6 +56,11 @@ class _Worst(Generic[Item]):
 
     def items(self) -> list[Item]:
         return sorted(self._items, key=self.rank, reverse=True)[: self.size]
+
+
+def _copy_rank(copy: BridgeStatus) -> tuple[int, ...]:
+    """Rank failed mirrors and sources first, then starting ones, then those with a warning, and then by lag."""
+    return bool(copy.trouble), copy.trouble not in STARTING, bool(copy.warning), copy.lag or 0
 
 
 class Survey:
@@ -107,16 +112,13 @@ class Survey:
     def _findings(self) -> Generator[Fragment, None, LeaderFacts]:
         state = self._source.state() or State()
 
-        # Failed mirrors and sources rank first, then those that are starting, and then those that lag most.
-        copies = _Worst[BridgeStatus](
-            ROWS_MAX, lambda copy: (bool(copy.trouble), copy.trouble not in STARTING, copy.lag or 0)
-        )
-        stopped = 0
+        copies = _Worst[BridgeStatus](ROWS_MAX, _copy_rank)
+        copy_problems = 0
 
         def add_copy(copy: BridgeStatus) -> None:
-            nonlocal stopped
+            nonlocal copy_problems
             copies.add(copy)
-            stopped += bool(copy.trouble)
+            copy_problems += problems_of_copy(copy)
 
         yield from self._losses.update(add_copy)
         losses = yield from self._recent_losses()
@@ -137,7 +139,7 @@ class Survey:
             moves=moves[:ROWS_MAX],
             copy_count=copies.count,
             move_count=len(moves),
-            problem_count=channel_problems + sum(kind.count for kind in losses) + stopped + stalled,
+            problem_count=channel_problems + sum(kind.count for kind in losses) + copy_problems + stalled,
         )
 
     def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[WaitingMessages]]]:

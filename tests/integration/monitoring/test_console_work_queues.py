@@ -11,13 +11,12 @@ from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring import browser
 from tests.support.monitoring.browser import Browser
-from tests.support.monitoring.console_page import FAINT, OVERFLOWING, PATH, ROWS, banner, rows
+from tests.support.monitoring.console_page import FACTS, FAINT, OVERFLOWING, PATH, ROWS, banner, rows
 from tests.support.network.ports import free_port
 from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
 
 pytestmark = [pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed"), pytest.mark.asyncio]
 
-FACTS = "Object.fromEntries([...facts.children].map((one) => [...one.children].map((part) => part.innerText)))"
 LINKS = "[...nodes.querySelectorAll('a[href]')].map((one) => one.href)"
 UNFINISHED = "backlog.querySelector('b').innerText"
 

@@ -7,6 +7,9 @@ PATH = "/streaming/console"
 ROWS = "[...document.querySelectorAll('#{} tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText))"
 """A JavaScript expression for the texts of a table's cells."""
 
+FACTS = "Object.fromEntries([...facts.children].map((one) => [...one.children].map((part) => part.innerText)))"
+"""A JavaScript expression for the names and values in the view of a channel or consumer."""
+
 BANNER = """[...document.querySelectorAll('#problems:not([hidden]) li')]
   .map((row) => ['.place', '.text', '.advice'].map((part) => row.querySelector(part)))
   .map((parts) => parts.map((part) => part.title || part.innerText))

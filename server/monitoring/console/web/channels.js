@@ -61,7 +61,7 @@ function consumer(key, entry, one) {
     clients: one.client_id ? [one.client_id] : [],
     active: one.is_active && one.client_id,
     lastSent: one.last_sent,
-    lag: Math.max(entry.last_seq - firstWaiting, 0),
+    lag: one.moved_to ? 0 : Math.max(entry.last_seq - firstWaiting, 0),
     lost: one.lost_count,
     deadLetters: one.dead_letter_count ?? 0,
     dropped: one.dropped_count ?? 0,

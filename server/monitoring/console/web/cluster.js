@@ -42,7 +42,10 @@ const COPY_COLUMNS = [
     title: "Lost", kind: "number", text: (one) => integer(one.lost), sortKey: (one) => one.lost,
     isAlert: (one) => one.lost > 0,
   },
-  { title: "State", kind: "state", text: copyState, sortKey: (one) => one.rank, isAlert: (one) => Boolean(one.error) },
+  {
+    title: "State", kind: "state", text: copyState, sortKey: (one) => one.rank,
+    isAlert: (one) => Boolean(one.error || one.warning),
+  },
 ]
 
 const MOVE_COLUMNS = [
@@ -63,7 +66,9 @@ function copyType(one) {
 }
 
 function copyState(one) {
-  return one.error ? "stopped" : one.lag == null ? "unknown" : "running"
+  if (one.error) return "stopped"
+  if (one.warning) return "warning"
+  return one.lag == null ? "unknown" : "running"
 }
 
 // Returns the URL of a node's console, or "" if its address could lead to another machine or node.

@@ -103,6 +103,7 @@ class Details {
     const facts = Object.entries({
       ...(consumer && {
         State: stateName({ state: stateKey(activity), clients: consumer.members }),
+        ...(consumer.moved_to && { "Moved to": consumer.moved_to }),
         "Acks/s": ackRate(activity.acks_per_s),
         ...(activity.repeats_per_s > 0 && { "Repeated acks/s": ackRate(activity.repeats_per_s) }),
         Drain: drainText(drainSeconds(activity)),

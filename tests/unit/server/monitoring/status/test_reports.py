@@ -66,6 +66,16 @@ def test_jetstream_fault_is_sent_only_if_there_is_one(fault):
     assert reports.current(0)["a"].node.jetstream_fault == fault
 
 
+@pytest.mark.spec("O1299")
+def test_warning_of_a_mirror_reaches_the_other_nodes():
+    mirror = BridgeStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=0, trouble="", warning="small")
+    report = NodeReport(NodeFacts(id="a", version="1"), LeaderFacts(copies=[mirror], problem_count=1))
+    reports = NodeReports(b"", "subject")
+    reports.receive(reports.encode(report, 1000), 0)
+    (problem,), omitted = find_problems(Facts(own=report.node, leader=reports.current(0)["a"].leader))
+    assert (problem.kind, problem.severity, problem.text, omitted) == ("mirror_warning", "warning", "small", 0)
+
+
 def test_mirrors_keep_the_keys_of_release_0_5_0():
     sent = {"channel": "x", "stream": "X", "direction": "to", "lag": None, "lost": 3, "error": "no /\udcff"}
     reports = NodeReports(b"", "subject")

@@ -156,6 +156,16 @@ def test_stopped_mirrors_are_listed_first_and_losses_are_named():
     assert (survey.latest.copy_count, survey.latest.problem_count) == (300, 2)
 
 
+@pytest.mark.spec("O1299")
+def test_mirror_with_a_warning_is_counted_and_listed_before_lagging_ones():
+    lagging = BridgeStatus(channel="a", stream="S", direction="to", last_sequence=0, lag=9, trouble="")
+    warned = lagging.model_copy(update={"lag": 0, "warning": "small"})
+    source = MonitoringSource(State())
+    source.links = [SimpleNamespace(bridge_status=one.model_copy) for one in (*[lagging] * ROWS_MAX, warned)]
+    losses(survey := Survey(source, int))
+    assert (survey.latest.copies[0], survey.latest.problem_count) == (warned, 1)
+
+
 @pytest.mark.spec("O351")
 def test_least_recently_used_counts_are_evicted(monkeypatch):
     monkeypatch.setattr(recent_counts, "CONSUMERS_MAX", 2)
