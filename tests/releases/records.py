@@ -35,6 +35,7 @@ from server.storage.damage import scrubbing
 from server.storage.directory import last_backup, location, pairing
 from server.storage.migrate import ahead, importing
 from server.storage.migrate.shared_directory import FileStamp, SharedDirectory, TakeoverRecord
+from server.storage.streams import accounts as stream_accounts
 from server.storage.streams import identity as stream_identity
 from server.storage.streams import layout as stream_layout
 from store.archive.files import SliceWriter, unfinished_slices
@@ -449,6 +450,7 @@ SAMPLES = {
     ),
     "jetstream.path": files(Path("/data/streams"), stream_layout.record_location, stream_layout.location_of),
     "nats-server.version": files("2.15.0", stream_layout.record_version),
+    "stan-accounts.json": files(frozenset({"$G"}), stream_accounts.record_accounts, stream_accounts.recorded_accounts),
     "stan-streams.conf": varying(
         files(
             Identity("a", "prod"),

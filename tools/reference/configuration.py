@@ -286,6 +286,8 @@ def _read(text: str) -> str:
 def _reload() -> str:
     kinds: dict[str, list[str]] = {}
     for name in Options.model_fields:
+        if name == "is_isolated":  # only the environment sets it, which a reload does not change
+            continue
         kind, shown = effect_of_reload(name)
         kinds.setdefault(kind, []).append(shown)
     check_described("effects of a reload", kinds, _RELOAD_TEXTS)
