@@ -157,7 +157,7 @@ def shown(state: State, record: Subscription) -> dict:
         "lost_count": state.groups.get(record.group_id, record).lost
         + (0 if record.is_online else missed(state, record.channel_id, last_sent, pending)),
     }
-    return without_empty(document, "durable_name", "queue_name")
+    return without_empty(document | if_moved(record), "durable_name", "queue_name")
 
 
 def stand_in(state: State, group: QueueGroup) -> dict:
@@ -176,7 +176,15 @@ def stand_in(state: State, group: QueueGroup) -> dict:
         "pending_count": len(pending),
         "is_stalled": len(pending) >= last.max_in_flight > 0,
         "lost_count": group.lost + missed(state, group.channel_id, group.holders.last, pending),
-    }
+    } | if_moved(group)
+
+
+def if_moved(durable: Subscription | QueueGroup) -> dict:
+    """O1297: the fields that differ for a durable that has moved to JetStream."""
+    if durable.moved is None:
+        return {}
+    moved_to = f"{durable.moved.stream}/{durable.moved.consumer}"
+    return {"pending_count": 0, "is_stalled": False, "lost_count": durable.lost, "moved_to": moved_to}
 
 
 def missed(state: State, channel_id: int, last_sent: int, pending) -> int:
