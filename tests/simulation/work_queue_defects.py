@@ -42,6 +42,11 @@ def _count_applied_only(self: QueueCapacity, channel: Channel, added: int, added
     return _EXCESS(self, channel, min(added, 1), added_bytes)
 
 
+def _activate_unrecorded(role: ActiveRole, subscriber: Subscriber) -> None:
+    if role.active is None:
+        role._activate(subscriber, inherits=True)
+
+
 DEFECTS |= {
     "offline_durables_ignored": Defect(
         "only connected consumers hold messages back",
@@ -132,7 +137,7 @@ DEFECTS |= {
     ),
     "unreplicated_role": Defect(
         "only the leader knows which queue member is active",
-        lambda: [(ActiveRole, "_propose", lambda role, subscriber: role._activate(subscriber, inherits=True))],
+        lambda: [(ActiveRole, "_propose", _activate_unrecorded)],
         "active_member_across_leader_changes",
         ("B483",),
     ),
