@@ -62,7 +62,7 @@ async def test_round_trip_keeps_messages_clients_and_pending_messages(tmp_path, 
         settings = ("remove_acked", "min_age", "refuse_when_full", "keep_for", "single_active")
         assert all(key in done.stdout for key in settings)
         import_folder(tmp_path / "old", tmp_path / "new", *key)
-        with ServerProcess(directory=tmp_path / "new", nats_url=nats.url):
+        with ServerProcess(directory=tmp_path / "new", nats_url=nats.url, options=options):
             async with client:
                 assert (await client.close_subscription(subscriptions[2])).error == ""
                 for kind in kinds:
