@@ -1,4 +1,4 @@
-"""Handles the data API's requests that list, remove and reset durables."""
+"""Handles the data API's requests that list, remove and reset durables, or roll back their move."""
 
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -8,12 +8,17 @@ from typing import Final
 from server.broker.requests.administration import Durable
 from server.errors import RequestError
 from server.extensions.data_api.clients import sends_pings
+from server.extensions.durable_position import offline_since_ns
 from server.extensions.port import BrokerPort, Committed, Handlers, Respond, replying
+from server.extensions.rollback import ConsumerFloor, Rollback
 from server.protocol import stan_pb2
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import (
+    ConsumerPosition,
     DurableInfo,
     DurablePage,
+    FindConsumerPosition,
+    MoveDurableBack,
     ReadAllDurables,
     ReadDurables,
     Removed,
@@ -36,6 +41,9 @@ def handlers(port: BrokerPort) -> Handlers:
         ResetDurable: partial(_reset, port),
         ReadDurableClients: partial(_read_clients, port),
         CloseAndReset: partial(_close_and_reset, port),
+        # The JetStream extension replaces these two, if it runs.
+        FindConsumerPosition: partial(_roll_back, port),
+        MoveDurableBack: partial(_roll_back, port),
     }
 
 
@@ -120,10 +128,6 @@ def _reset_effect(channel: Channel, durable: Durable, next_seq: int) -> tuple[in
     return pending + unsent, max(last_sent + 1 - next_seq, 0)
 
 
-def _offline_since_ns(durable: Durable) -> int:
-    return (durable.last_member if isinstance(durable, QueueGroup) else durable).offline_since_ns
-
-
 def _describe(port: BrokerPort, channel: Channel, durable: Durable) -> DurableInfo:
     if isinstance(durable, QueueGroup):
         client_id, group, key = "", durable.name, durable.group_id
@@ -136,16 +140,21 @@ def _describe(port: BrokerPort, channel: Channel, durable: Durable) -> DurableIn
         port.admin.offline_durable(channel.name, key)
     except RequestError as error:
         refused = error.wire_text
-    return DurableInfo(
+    info = DurableInfo(
         id=key,
         durable=durable.durable_name,
         client=client_id,
         group=group,
         unacked=pending,
         unsent=max(channel.last_seq - max(last_sent, channel.first_seq - 1), 0),
-        offline_since_ns=_offline_since_ns(durable),
+        offline_since_ns=offline_since_ns(durable),
         refused=refused,
     )
+    if (mark := durable.moved) is not None:
+        info.moved_stream = mark.stream
+        info.moved_consumer = mark.consumer
+        info.keeps_jobs = mark.keeps_jobs
+    return info
 
 
 def _read_clients(port: BrokerPort, request: ReadDurableClients, done: Respond[list[DurableClient]]) -> None:
@@ -206,6 +215,12 @@ def _close_and_reset(port: BrokerPort, request: CloseAndReset, done: Respond[Clo
     )
 
 
+def _roll_back(
+    port: BrokerPort, request: FindConsumerPosition | MoveDurableBack, done: Respond[ConsumerPosition]
+) -> None:
+    Rollback(port, request).finish(ConsumerFloor(problem="no JetStream mirror or source is configured"), done)
+
+
 def _start_at(channel: Channel, field: str, value: int) -> SubscriptionRequest:
     if value > channel.last_seq + 1:
         allowed = f"a sequence up to {channel.last_seq + 1} (the last sequence plus one)"
@@ -219,7 +234,7 @@ def _find_unchanged(port: BrokerPort, request: RemoveDurable | ResetDurable) -> 
     Raises RequestError if the durable is online, or has been used since the operator looked at it.
     """
     durable = port.admin.offline_durable(request.channel, request.id)
-    if durable is not None and request.offline_since_ns not in (None, _offline_since_ns(durable)):
+    if durable is not None and request.offline_since_ns not in (None, offline_since_ns(durable)):
         problem = f"durable {format_value(durable.durable_name)} was used in the meantime: run the command again"
         raise RequestError(problem, field="offline_since_ns", value=request.offline_since_ns)
     return durable

@@ -45,12 +45,13 @@ def compare(copies: Sequence[Copy], first: int, stored: Sequence[bytes]) -> list
     has those before `first`.
     """
     return merged(
-        (_compare(seq, headers, payload, stored[seq - first] if seq >= first else None), seq, seq)
+        (finding_of(seq, headers, payload, stored[seq - first] if seq >= first else None), seq, seq)
         for seq, headers, payload in copies
     )
 
 
-def _compare(seq: int, headers: bytes, payload: bytes, stored: bytes | None) -> Finding:
+def finding_of(seq: int, headers: bytes, payload: bytes, stored: bytes | None) -> Finding:
+    """Compare a message of the stream with the channel's message `seq`, which is None if it has been removed."""
     message = None if stored is None else StoredMessage.FromString(stored)
     if message is not None and payload == message.data and _USUAL_HEADERS % (seq, message.timestamp) in headers:
         return "equal"

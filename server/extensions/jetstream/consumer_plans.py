@@ -1,18 +1,20 @@
 """Decides the name and the configuration of the JetStream consumer that replaces a durable (O740 to O743). Pure.
 
 This replacement is called a *move*. The consumer's metadata records the durable, its position, and whether the consumer
-is *finished*, that is, has all the durable's acks. A move has no other state, so any leader can repeat it.
+is *finished*, that is, has all the durable's acks. Any leader can therefore repeat a move that was interrupted before
+it marked the durable.
 """
 
-import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any, Final, Literal, NamedTuple
 
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import quote
 from server.errors import ServerError
+from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream import names
+from server.protocol.data_requests import NEEDS_NEW_TOOL
 from server.protocol.names import is_inbox
 from store.machine.state import QueueGroup, Subscription
 
@@ -23,7 +25,7 @@ Consumers = dict[str, dict[str, Any]]
 """JetStream's description of each consumer of a stream, by name."""
 
 DURABLE_ID: Final = "stan_durable_id"
-"""The metadata key by which a repeated request finds the consumer after the durable has been removed."""
+"""The metadata key for the ID that the durable had when the consumer was created."""
 
 POSITION: Final = "stan_position"
 STATE: Final = "stan_state"
@@ -66,53 +68,6 @@ class DurableIdentity:
         return names.candidates(name, self.client, self.queue_group)
 
 
-@dataclass(frozen=True, slots=True)
-class DurablePosition:
-    """What a durable has acknowledged: every sequence below `first`, and the ranges `acked` above it."""
-
-    first: int
-    acked: tuple[tuple[int, int], ...] = ()
-
-    @classmethod
-    def of(cls, durable: Subscription | QueueGroup, offset: int) -> "DurablePosition":
-        """Return the position of a durable in a stream whose sequences exceed the channel's by `offset`."""
-        if isinstance(durable, QueueGroup):
-            floor, held = durable.holders.floor, durable.holders.held()
-            following = [*held, durable.holders.last + 1][1:]
-            acked = [(seq + 1, end - 1) for seq, end in zip(held, following, strict=True) if end > seq + 1]
-        else:
-            floor, acked = durable.floor, list(durable.acked.ranges())
-        return cls(floor + 1 + offset, tuple((first + offset, last + offset) for first, last in acked))
-
-    @property
-    def last_acked(self) -> int:
-        return self.acked[-1][1] if self.acked else self.first - 1
-
-    def fingerprint(self) -> str:
-        ranges = b"".join(b"%d-%d," % span for span in self.acked)
-        return f"{self.first}+{hashlib.sha256(ranges).hexdigest()[:16]}" if ranges else str(self.first)
-
-    def starting_at(self, seq: int) -> "DurablePosition":
-        """Return this position without the sequences below `seq`."""
-        first = max(self.first, seq)
-        acked = tuple(span for span in self.acked if span[1] >= first)
-        return (
-            DurablePosition(acked[0][1] + 1, acked[1:])
-            if acked and acked[0][0] <= first
-            else DurablePosition(first, acked)
-        )
-
-    def unacked_before(self, seq: int) -> int:
-        acked = sum(min(last + 1, seq) - first for first, last in self.acked if first < seq)
-        return max(seq - self.first, 0) - acked
-
-    def unacked_outside(self, start: int, lost: Iterable[tuple[int, int]]) -> int:
-        """Return the number of unacknowledged sequences that are below `start` or in the disjoint ranges `lost`."""
-        before = self.unacked_before
-        later = (before(last + 1) - before(max(first, start)) for first, last in lost if last >= start)
-        return before(start) + sum(later)
-
-
 def metadata_of(consumer: dict[str, Any], key: str) -> str:
     return str((consumer["config"].get("metadata") or {}).get(key, ""))
 
@@ -122,10 +77,9 @@ def next_of(consumer: dict[str, Any]) -> int:
     return int(max(consumer["config"].get("opt_start_seq", 1), consumer["ack_floor"]["stream_seq"] + 1))
 
 
-def start_of(consumer: dict[str, Any]) -> int:
-    """Return the stream sequence at which a consumer started, as far as its settings or its move record that."""
-    recorded, _, _acks = metadata_of(consumer, POSITION).partition("+")
-    return int(max(consumer["config"].get("opt_start_seq", 1), int(recorded) if recorded.isdecimal() else 1))
+def is_finished(consumer: dict[str, Any]) -> bool:
+    """Return False for a consumer that an interrupted move has left behind, even if an application has declared it."""
+    return metadata_of(consumer, STATE) in ("", FINISHED) and consumer["config"].get("pause_until") != PAUSED_UNTIL
 
 
 def is_declarable(config: Config) -> bool:
@@ -133,46 +87,66 @@ def is_declarable(config: Config) -> bool:
     return config.get("deliver_policy") == "all"
 
 
-def choose(
-    origin: DurableIdentity, position: DurablePosition, wanted: str | None, existing: Consumers
-) -> tuple[str, bool, list[str]]:
-    """Choose the consumer for a durable, given the name that the operator `wanted` and the stream's consumers.
+Action = Literal["create", "adopt", "replace"]
 
-    Returns its name, whether it is already finished, and the consumers that interrupted moves of the durable left
-    unfinished. Raises ServerError if only the operator can tell which consumer the application should use.
+
+class Choice(NamedTuple):
+    """The name of a durable's consumer, and how the move obtains that consumer."""
+
+    name: str
+    action: Action
+    leftovers: list[str]
+    """The consumers that interrupted moves of the durable have left unfinished."""
+
+
+def choose(
+    origin: DurableIdentity,
+    position: DurablePosition,
+    existing: Consumers,
+    taken: Collection[str],
+    *,
+    wanted: str | None,
+    on_conflict: Action | None,
+) -> Choice:
+    """Choose the consumer for an unmarked durable, given the stream's consumers and the names `taken` by marks.
+
+    `wanted` is the name that the operator gave, and `on_conflict` what to do with an existing consumer that is not
+    known to be at `position`. Raises ServerError if only the operator can tell which consumer to use.
     """
-    own = [name for name, info in existing.items() if DurableIdentity.read(info) == origin]
-    leftovers = [name for name in own if metadata_of(existing[name], STATE) != FINISHED]
+    own = [name for name, info in existing.items() if DurableIdentity.read(info) == origin and name not in taken]
+    leftovers = [name for name in own if not is_finished(existing[name])]
     finished = [name for name in own if name not in leftovers and wanted in (None, name)]
     for name in finished:
         if metadata_of(existing[name], POSITION) == position.fingerprint():
-            return name, True, leftovers
-    if finished:
-        raise outdated(finished[0], "the durable's position has changed since, so it would repeat or skip messages")
-    for name in origin.consumer_names() if wanted is None else (wanted,):
+            return Choice(name, on_conflict or "adopt", leftovers)
+
+    candidates = origin.consumer_names() if wanted is None else (wanted,)
+    for name in (*finished, *candidates):
+        if name in taken:
+            continue
         if name not in existing or name in leftovers:
             if wanted is not None or "%" not in name:  # NATS 2.10 ignores the acks of such a consumer
-                return name, False, leftovers
-        elif DurableIdentity.read(existing[name]) is None:
-            if existing[name]["config"].get("pause_until") == PAUSED_UNTIL:
-                raise ServerError(
-                    f"an application declared consumer {quote(name)} before its move was finished. It is paused and"
-                    " has delivered nothing: delete it while the application is stopped, and run the command again"
-                )
-            raise ServerError(
-                f"consumer {quote(name)} already exists, and does not record a durable: an application declared it,"
-                " or a release before 0.4.0 created it. If it already replaces this durable, remove the durable with"
-                " `stan-admin durables rm`. Otherwise pass --consumer with a new name,"
-                f" such as {quote(origin.consumer_names()[-1])}"
-            )
-    raise ServerError(f"consumer {quote(name)} belongs to another durable: pass --consumer with a new name")
+                return Choice(name, "create", leftovers)
+        elif wanted is not None or DurableIdentity.read(existing[name]) in (None, origin):
+            return Choice(name, _resolve_conflict(name, existing[name], origin, on_conflict), leftovers)
+    raise ServerError(f"consumer {quote(candidates[-1])} belongs to another durable: pass --consumer with a new name")
 
 
-def outdated(name: str, reason: str) -> ServerError:
-    return ServerError(
-        f"consumer {quote(name)} was created for this durable, but {reason}. To continue from the durable's position,"
-        " delete the consumer and run the command again, or pass --consumer with a new name. To continue from the"
-        " consumer's, remove the durable with `stan-admin durables rm`"
+def _resolve_conflict(name: str, consumer: dict[str, Any], origin: DurableIdentity, action: Action | None) -> Action:
+    """Return the operator's `action` for an existing consumer, or raise the ServerError that names the options."""
+    if action != "replace" and not is_finished(consumer):
+        raise ServerError(
+            f"consumer {quote(name)} was left unfinished by an interrupted move, and has delivered nothing: stop its"
+            f" application, and pass --replace {NEEDS_NEW_TOOL}"
+        )
+    if action is not None:
+        return action
+
+    is_foreign = DurableIdentity.read(consumer) not in (None, origin)
+    problem = "was created for another durable" if is_foreign else "does not match the durable's position"
+    raise ServerError(
+        f"consumer {quote(name)} exists, but {problem}: pass --adopt to continue from the consumer's position,"
+        f" --replace to continue from the durable's, or --consumer with a new name {NEEDS_NEW_TOOL}"
     )
 
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from server.config.units import quote
+from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.api import (
     POLL_INTERVAL_S,
     REQUEST_TIMEOUT_S,
@@ -28,7 +29,6 @@ from server.extensions.jetstream.consumer_plans import (
     STATE,
     Config,
     Consumers,
-    DurablePosition,
     metadata_of,
 )
 from server.extensions.jetstream.reading import numbers_of, sequence_of

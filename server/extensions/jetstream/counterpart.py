@@ -1,15 +1,15 @@
 """A channel's *counterpart* is the stream that has the same messages: that of its mirror, or that of its source."""
 
-from collections.abc import Callable
 from typing import Protocol
 
 from server.config.units import quote
 from server.errors import ServerError
-from server.extensions.jetstream.consumer_plans import DurablePosition
+from server.extensions.durable_position import DurablePosition
+from server.extensions.jetstream.comparison import finding_of
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.mirrors import Mirrors
+from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.jetstream.source_match import SourceMatch
-from server.extensions.jetstream.streams import Info
 from server.protocol.bridge_status import Ranges
 from store.machine.state import Channel
 
@@ -20,92 +20,111 @@ class Counterpart(Protocol):
     subject: str
     """The subject of the stream's messages that the channel has, or "" for all."""
     notes: list[str]
-    """What the operator must know before a durable is replaced."""
-    compared: int
-    """The number of messages that the last `examine` or `align` had to compare, even if it ran out of time."""
+    """What the operator must know before a durable is moved."""
+    offset: int
+    """A message's stream sequence minus its channel sequence, as `locate` or `align` has found it."""
+    is_offset_recorded: bool
+    """Whether `offset` is known to apply from `start` on. Otherwise only a comparison can confirm it."""
 
     @property
     def stream(self) -> str: ...
 
     @property
-    def offset(self) -> int:
-        """A message's stream sequence minus its channel sequence. It is valid after `examine` or `align`."""
-
-    @property
     def start(self) -> int:
         """The first channel sequence to which `offset` may apply."""
 
-    @property
-    def lost(self) -> Ranges:
-        """The ranges of stream sequences that do not hold the channel's messages."""
+    async def locate(self) -> int:
+        """Set `stream` and `offset`, and return the last channel sequence that should be in the stream by now."""
 
-    async def refresh(self) -> None:
-        """Make sure that `stream` is current."""
+    async def align(self) -> int:
+        """Do as `locate` does, but first wait until a mirror has reached the channel's present end."""
 
-    async def examine(self, first: int, *, time_max_ns: int = 0) -> None:
-        """Find the offset of the channel's messages from `first` on. With a time limit, it is only a preview."""
+    def present_offset(self) -> int:
+        """Return the offset of the channel's newest messages."""
 
-    async def align(self, position: DurablePosition) -> int:
-        """Find the offset for a consumer at `position`, and return the channel sequence at which that can start."""
+    def check_unchanged(self) -> None:
+        """Refuse if a consumer that was created with `offset` may miss messages of the channel."""
 
-    def check_stream(self, info: Info) -> None:
-        """Refuse a stream other than the one for which the offset was found."""
+    def recorded_losses(self) -> Ranges:
+        """Return the channel sequences that a mirror is known not to have copied."""
 
-    def change_since(self, offset: int) -> str:
-        """Return why a consumer that was created with `offset` may miss messages of the channel, or ""."""
+    def is_copy(self, message: StreamMessage, seq: int, stored: bytes) -> bool:
+        """Return whether the stream's `message` has the content of `stored`, the channel's message `seq`."""
+
+    def describe_loss(self, count: int, first: int) -> str:
+        """Return the error for `count` messages without a copy, from the channel sequence `first` on, with advice."""
+
+    async def position_after_loss(self, position: DurablePosition, last: int) -> DurablePosition:
+        """Return a consumer's position for a durable at `position`, whose backlog up to `last` differs from the stream.
+
+        The consumer receives those of the durable's messages that the stream has, from `start` on.
+        """
 
 
-def counterpart_of(mirrors: Mirrors, channel: Channel, report: Callable[[int, int], None]) -> Counterpart:
-    """Return the channel's counterpart, or raise RequestError. A comparison calls `report` with its progress."""
+def counterpart_of(mirrors: Mirrors, channel: Channel) -> Counterpart:
+    """Return the channel's counterpart, or raise RequestError."""
     if channel.name in mirrors.port.feeds:
-        return SourceMatch(mirrors.port, mirrors.jetstream, mirrors.source_of(channel), channel, report)
+        return SourceMatch(mirrors.port, mirrors.jetstream, mirrors.source_of(channel), channel)
     return _Mirrored(mirrors.mirror_of(channel), channel)
 
 
 class _Mirrored:
-    """The counterpart of a mirrored channel. It compares nothing, because the mirror records its offset and losses."""
+    """The counterpart of a mirrored channel."""
 
     def __init__(self, mirror: Mirror, channel: Channel) -> None:
         self._mirror = mirror
         self._channel = channel
         self.subject = ""
         self.notes: list[str] = []
-        self.compared = 0
+        self.offset = 0
+        self.is_offset_recorded = True
 
     @property
     def stream(self) -> str:
         return self._mirror.stream
 
     @property
-    def offset(self) -> int:
-        return self._mirror.offset
-
-    @property
     def start(self) -> int:
         return self._mirror.start
 
-    @property
-    def lost(self) -> Ranges:
-        return self._mirror.bridge_status().lost_sequences
-
-    async def refresh(self) -> None:
+    async def locate(self) -> int:
         await self._mirror.refresh()
+        return self._read_mirror()
 
-    async def examine(self, first: int, *, time_max_ns: int = 0) -> None:  # noqa: ARG002
-        await self._mirror.refresh()
-        self._check_mirror()
+    async def align(self) -> int:
+        await self._mirror.wait_for_sequence(self._channel.deliverable_seq)
+        return self._read_mirror()
 
-    async def align(self, position: DurablePosition) -> int:
-        await self._mirror.wait_for_sequence(position.last_acked)  # JetStream may lower a start beyond its end
-        self._check_mirror()
-        return position.first
+    def _read_mirror(self) -> int:
+        status = self._mirror.bridge_status()
+        if status.trouble:
+            raise ServerError(f"channel {quote(self._channel.name)} is not being mirrored: {status.trouble}")
+        self.offset = status.offset
+        return min(status.last_sequence - status.offset, self._channel.last_seq)
 
-    def check_stream(self, info: Info) -> None:
-        """Accept any stream, because the mirror checks it continually."""
+    def present_offset(self) -> int:
+        return self._mirror.offset
 
-    def change_since(self, offset: int) -> str:
-        return "" if offset == self.offset else "the stream's sequences changed in the meantime"
+    def check_unchanged(self) -> None:
+        if self._mirror.offset != self.offset:
+            raise ServerError("the stream's sequences changed in the meantime: run the command again")
 
-    def _check_mirror(self) -> None:
-        if trouble := self._mirror.bridge_status().trouble:
-            raise ServerError(f"channel {quote(self._channel.name)} is not being mirrored: {trouble}")
+    def recorded_losses(self) -> Ranges:
+        lost = self._mirror.bridge_status().lost_sequences
+        return tuple((first - self.offset, last - self.offset) for first, last in lost)
+
+    def is_copy(self, message: StreamMessage, seq: int, stored: bytes) -> bool:
+        return finding_of(seq, message.headers, message.payload, stored) == "equal"
+
+    def describe_loss(self, count: int, first: int) -> str:
+        if count == 1:
+            lacked = f"message {first}, which the durable has not acknowledged. Let the old application process it"
+        else:
+            lacked = (
+                f"{count} messages that the durable has not acknowledged, the first of which is message {first}."
+                " Let the old application process them"
+            )
+        return f"stream {quote(self.stream)} lacks {lacked}"
+
+    async def position_after_loss(self, position: DurablePosition, last: int) -> DurablePosition:  # noqa: ARG002
+        return position.starting_at(self.start).shifted(self.offset)

@@ -375,6 +375,8 @@ class Leader:
     def build(self) -> Leadership:
         """Apply the new leader's no-op entry, and create the `Leadership` without starting it."""
         self.store.apply([LogEntry(self.store.last_applied()[0] + 1, self.log.term, memoryview(b""))])
+        feature_level = SimpleNamespace(claim=lambda _level: True, in_effect=FEATURE_LEVEL)
+        feature_level.refusal = lambda level: "" if feature_level.claim(level) else "waiting"
         self.leadership = Leadership(
             NodeServices(
                 start_scrub=lambda done: done({"": ""}),
@@ -406,9 +408,7 @@ class Leader:
                 held=None,
                 limit_warnings=LimitWarnings(),
                 cluster_tag=lambda: "",
-                feature_level=SimpleNamespace(
-                    claim=lambda _level: True, refusal=lambda _level: "waiting", in_effect=FEATURE_LEVEL
-                ),
+                feature_level=feature_level,
             )
         )
 

@@ -8,11 +8,12 @@ from hypothesis import strategies as st
 
 from server.config.channel_limits import EffectiveLimits
 from server.errors import ServerError
+from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.consumer_plans import (
     FINISHED,
+    PAUSED_UNTIL,
     STATE,
     DurableIdentity,
-    DurablePosition,
     choose,
     delivery_settings,
     finished_metadata,
@@ -36,7 +37,11 @@ def described(existing):
 
 
 def choice(name, *, is_finished=False, leftovers=()):
-    return name, is_finished, list(leftovers)
+    return name, "adopt" if is_finished else "create", list(leftovers)
+
+
+def chosen(existing, wanted=None, *, origin=ME, taken=(), on_conflict=None):
+    return choose(origin, HERE, described(existing), taken, wanted=wanted, on_conflict=on_conflict)
 
 
 OTHER = made(replace(ME, client="shipping"))
@@ -61,20 +66,41 @@ UNFINISHED = made(state="preparing")
         ({"main": made(position=DurablePosition(1)), "mine": made()}, None, choice("mine", is_finished=True)),
         ({"main": made(position=DurablePosition(1))}, "mine", choice("mine")),
         ({"main": {}}, "mine", choice("mine")),
-        ({"main": {}}, None, f'"main" already exists, and does not record a durable.*such as "{UNIQUE}"'),
-        ({"mine": {"_nats.level": "1"}}, "mine", '"mine" already exists'),
-        ({"mine": OTHER}, "mine", '"mine" belongs to another durable'),
+        ({"main": {}}, None, '"main" exists, but does not match .* --adopt .* --replace'),
+        ({"mine": {"_nats.level": "1"}}, "mine", '"mine" exists, but does not match'),
+        ({"mine": OTHER}, "mine", '"mine" exists, but was created for another durable'),
         ({"main": OTHER, UNIQUE: OTHER}, None, "belongs to another durable"),
-        ({"main": made(position=DurablePosition(2))}, None, "position has changed"),
-        ({"main": made(position=DurablePosition(2, ((4, 4),)))}, "main", "position has changed"),
+        ({"main": made(position=DurablePosition(2))}, None, "does not match"),
+        ({"main": made(position=DurablePosition(2, ((4, 4),)))}, "main", "does not match"),
+        ({"mine": made(position=DurablePosition(2))}, None, '"mine" exists, but does not match'),
     ],
 )
 def test_consumer_name_is_chosen_or_refused_according_to_the_existing_consumers(existing, wanted, expected):
     if isinstance(expected, tuple):
-        assert choose(ME, HERE, wanted, described(existing)) == expected
+        assert chosen(existing, wanted) == expected
     else:
         with pytest.raises(ServerError, match=expected):
-            choose(ME, HERE, wanted, described(existing))
+            chosen(existing, wanted)
+
+
+@pytest.mark.spec("O1288")
+@pytest.mark.parametrize("action", ["adopt", "replace"])
+@pytest.mark.parametrize("metadata", [{}, made(), made(position=DurablePosition(1))])
+def test_operator_decides_about_an_existing_consumer_unless_a_mark_names_it(action, metadata):
+    assert chosen({"main": metadata}, on_conflict=action) == ("main", action, [])
+    for existing in ({"main": metadata}, {}):
+        assert chosen(existing, taken={"main"}, on_conflict=action) == choice(UNIQUE)
+        with pytest.raises(ServerError, match="belongs to another durable"):
+            chosen(existing, "main", taken={"main"}, on_conflict=action)
+
+
+@pytest.mark.spec("O1288")
+@pytest.mark.parametrize("config", [{"pause_until": PAUSED_UNTIL}, {"metadata": OTHER | {STATE: "preparing"}}])
+def test_unfinished_consumer_is_never_adopted(config):
+    existing = {"main": {"config": config}}
+    assert choose(ME, HERE, existing, (), wanted="main", on_conflict="replace").action == "replace"
+    with pytest.raises(ServerError, match="was left unfinished"):
+        choose(ME, HERE, existing, (), wanted="main", on_conflict="adopt")
 
 
 @pytest.mark.spec("O741")
@@ -90,7 +116,7 @@ def test_durables_with_similar_names_get_different_consumers():
     existing: dict[str, dict[str, str]] = {}
     for owner in owners:
         origin = DurableIdentity("cluster", "orders", *owner)
-        existing[choose(origin, HERE, None, described(existing))[0]] = made(origin)
+        existing[chosen(existing, origin=origin).name] = made(origin)
     assert len(existing) == len(owners)
     assert {"a-b", "a-b-c"} < set(existing)
 

@@ -1,7 +1,7 @@
-"""What happens to a durable and its requests while JetStream takes its time to create the consumer."""
+"""Moves and rollbacks of a durable, with a real store and a stream that the test changes at chosen moments."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,143 +9,400 @@ import pytest
 
 from server.broker.channels import ChannelBridge
 from server.extensions.data_api.service import DataApi
-from server.extensions.jetstream import durable_moves
+from server.extensions.jetstream import backlog_comparison, stream_view
+from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.commands import POLL_S, handlers
+from server.extensions.jetstream.moved_consumers import WATCH_INTERVAL_S, MovedConsumers
+from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.port import Extension
+from server.protocol.bridge_status import BridgeStatus
+from store.entries.operations import MoveMark
 from tests.support.leader import harness as leader_harness
 from tests.support.leader.data_requests import answers, ask, refusal, send
 from tests.support.leader.harness import Leader, leading
 
-MOVE = "change.jetstream.move"
+MOVE, PLAN = "change.jetstream.move", "read.jetstream.move"
+BACK, PLAN_BACK = "change.jetstream.back", "read.jetstream.consumer"
+DURABLE = {"channel": "foo", "id": 1}
+MOVED = {"consumer": "d", "stream": "foo", "next": 102, "marks": True}
 CREATION_S = 10
+TIME = "1970-01-01T00:00:01Z"
 
 
-class SlowJetStream:
-    """An empty stream and its mirror, whose sequences are 100 ahead of the channel's."""
+class Bridge:
+    """A slow JetStream, and a mirror whose stream has the channel's five messages at the sequences 101 to 105."""
+
+    stream = "foo"
+    link = None
+    watch: MovedConsumers
 
     def __init__(self) -> None:
-        self.created: list[dict[str, Any]] = []
-        self.link = None
-        self.awaited: list[int] = []
-        self.mirror = SimpleNamespace(
-            stream="foo",
-            offset=100,
-            start=1,
-            trouble="",
-            lost_sequences=(),
-            refresh=self._nothing,
-            wait_for_sequence=self._wait,
-        )
-        self.mirror.bridge_status = lambda: self.mirror
+        self.offset, self.start, self.trouble = 100, 1, ""
+        self.lost: tuple[tuple[int, int], ...] = ()
+        self.stored = set(range(101, 106))
+        self.config: dict[str, Any] = {"name": "foo", "retention": "limits"}
+        self.created = TIME
+        self.consumers: dict[str, dict[str, Any]] = {}
+        self.is_down = False
+        self.read_s = 0.0
 
-    async def _nothing(self, *_: object) -> None:
+    def bridge_status(self) -> BridgeStatus:
+        progress = {"last_sequence": 105, "lag": 0, "trouble": self.trouble, "lost_sequences": self.lost}
+        return BridgeStatus(channel="foo", stream="foo", direction="to", offset=self.offset, **progress)
+
+    async def refresh(self, *_: object) -> None:
         pass
 
-    async def _wait(self, seq: int) -> None:
-        self.awaited.append(seq)
+    wait_for_sequence = refresh
 
     async def request(self, verb: str, **fields: Any) -> Any:
+        if self.is_down:
+            raise JetStreamError("JetStream is down")
+        name = verb.rpartition(".")[2]
         if verb.startswith("CONSUMER.CREATE."):
             await asyncio.sleep(CREATION_S)
-            self.created.append(fields["config"])
+            floor = {"stream_seq": 0}
+            self.consumers[name] = {"name": name, "config": fields["config"], "ack_floor": floor, "num_ack_pending": 0}
         elif verb.startswith("CONSUMER.DELETE."):
-            self.created.pop()
-        return {"consumers": [], "limit": 256, "total": 0, "config": {}, "state": {"first_seq": 1}}
+            del self.consumers[name]
+        elif verb.startswith("CONSUMER.LIST."):
+            return {"consumers": list(self.consumers.values()), "limit": 256, "total": len(self.consumers)}
+        first = min(self.stored, default=106)
+        state = {"first_seq": first, "last_seq": 105, "messages": len(self.stored), "last_ts": TIME}
+        return {"config": self.config, "created": self.created, "state": state}
+
+    async def read_batches(self, _stream: str, first: int) -> AsyncIterator[list[StreamMessage]]:
+        for seq in sorted(seq for seq in self.stored if seq >= first):
+            await asyncio.sleep(self.read_s)
+            yield [StreamMessage(seq, 0, b"foo", b"NATS/1.0\r\nStan-Sequence: %d\r\n\r\n" % (seq - 100), b"data")]
+
+    async def probe(self, stream: str, first: int) -> StreamMessage | None:
+        batches = [batch async for batch in self.read_batches(stream, first)]
+        return batches[0][0] if batches else None
+
+    def starts(self) -> dict[str, int]:
+        return {name: info["config"]["opt_start_seq"] for name, info in self.consumers.items()}
 
 
 @pytest.fixture
-def jetstream() -> Any:
-    return SlowJetStream()
+def bridge() -> Any:
+    return Bridge()
 
 
 @pytest.fixture
-def leader(jetstream: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
-    """A leader with the offline durable 1, which has acknowledged the first of three messages."""
+def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
+    """A leader with the offline durable 1, which has acknowledged the first of five messages."""
 
     def build(port: Any) -> list[Extension]:
         port.connect(ChannelBridge(), None)
-        mirror = jetstream.mirror
-        mirrors = SimpleNamespace(port=port, jetstream=jetstream, complete=mirror.refresh, mirror_of=lambda _: mirror)
+        bridge.port = port
+        bridge.watch = MovedConsumers(port, bridge, lambda _channel: bridge.stream)
+        port.shell.start(bridge.watch.watch, "Checking moved durables", retry_s=None)
+        mirrors = SimpleNamespace(
+            port=port,
+            jetstream=bridge,
+            complete=bridge.refresh,
+            mirror_of=lambda _: bridge,
+            moved_consumers=bridge.watch,
+        )
         return [DataApi(port, handlers(mirrors))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
+    monkeypatch.setattr(backlog_comparison, "read_batches", Bridge.read_batches)
+    monkeypatch.setattr(stream_view, "probe", Bridge.probe)
     with leading(allow_data_requests=True) as leader:
         client = leader.client()
-        client.publish("foo", 3)
+        for _ in range(5):
+            leader.feed(client.publish_bytes("foo", b"data"))
         client.ack(client.subscribe("foo", "in", durable="d"), 1)
         client.close()
         yield leader
         assert leader.fatal == []
 
 
-@pytest.mark.spec("O740", "O742")
-def test_repeated_requests_to_move_a_durable_to_jetstream_create_one_consumer_and_share_the_result(
-    leader: Leader, jetstream: Any
-) -> None:
+def reply(leader: Leader) -> dict[str, Any]:
+    leader.loop.move(CREATION_S + 1)
+    (answer,) = answers(leader)
+    return answer
+
+
+def move(leader: Leader, **fields: object) -> dict[str, Any]:
+    send(leader, MOVE, **DURABLE | fields)
+    return reply(leader)
+
+
+def mark_of(leader: Leader) -> MoveMark | None:
+    return leader.store.state.subscriptions[1].moved
+
+
+def purge(leader: Leader, first: int) -> None:
+    ask(leader, "change.channels.purge", channel="foo", id=1, first=first)
+
+
+# ---- the move
+
+
+@pytest.mark.spec("O740", "O742", "O744")
+def test_repeated_requests_create_one_consumer_and_mark_the_durable(leader: Leader, bridge: Any) -> None:
     """Creating the JetStream consumer can take long, so the caller polls by repeating its request."""
-    send(leader, MOVE, channel="foo", id=1, poll=True)
+    assert ask(leader, PLAN, **DURABLE).items() >= {"uses_new_level": True, "compared": 4}.items()
+    send(leader, MOVE, **DURABLE, poll=True)
     leader.loop.move(POLL_S)
     assert answers(leader) == [{"result": None}]
     leader.loop.move(CREATION_S - POLL_S - 1)
     for _ in range(2):
-        send(leader, MOVE, channel="foo", id=1, poll=True)
+        send(leader, MOVE, **DURABLE, poll=True)
     leader.loop.move(CREATION_S)
-    assert answers(leader) == [{"result": {"consumer": "d", "stream": "foo", "next": 102}}] * 2
-    assert ([one["opt_start_seq"] for one in jetstream.created], leader.store.state.durables) == ([102], {})
+    assert answers(leader) == [{"result": MOVED}] * 2
+
+    assert bridge.starts() == {"d": 102}
+    assert mark_of(leader) == MoveMark("foo", "d", 102, 100, 10**9, 0, keeps_jobs=False)
+    (listed,) = ask(leader, "read.durables.all", channel="foo")["durables"]
+    assert (listed["moved_stream"], listed["moved_consumer"], listed["unacked"]) == ("foo", "d", 4)
 
 
-@pytest.mark.spec("O748")
-@pytest.mark.parametrize(("fields", "reply"), [({}, None), ({"progress": True}, {"done": 1, "total": 2})])
-def test_poll_gets_the_progress_of_a_comparison_only_on_request(
-    leader: Leader, monkeypatch: pytest.MonkeyPatch, fields: dict[str, bool], reply: object
+@pytest.mark.spec("O1287")
+@pytest.mark.parametrize(
+    ("verb", "fields", "has_progress"), [(MOVE, {}, False), (MOVE, {"progress": True}, True), (PLAN, {}, True)]
+)
+def test_poll_gets_the_progress_of_a_comparison(
+    leader: Leader, bridge: Any, verb: str, fields: dict[str, bool], has_progress: bool
 ) -> None:
-    """`stan-admin` of release 0.14.0 cannot parse the progress."""
-    original = durable_moves.counterpart_of
-
-    def reporting(mirrors: Any, channel: Any, report: Any) -> Any:
-        report(1, 2)
-        return original(mirrors, channel, report)
-
-    monkeypatch.setattr(durable_moves, "counterpart_of", reporting)
-    send(leader, MOVE, channel="foo", id=1, poll=True, **fields)
+    bridge.read_s = POLL_S / 2.5
+    send(leader, verb, **DURABLE, poll=True, **fields)
     leader.loop.move(POLL_S)
-    assert answers(leader) == [{"result": reply}]
+    assert answers(leader) == [{"result": {"done": 2, "total": 4} if has_progress else None}]
+
+
+@pytest.mark.spec("O1287")
+def test_preview_without_polling_says_that_it_has_compared_only_a_part(leader: Leader, bridge: Any) -> None:
+    bridge.read_s = 3
+    bridge.stored.remove(104)
+    send(leader, PLAN, **DURABLE)
+    assert "only the start of the backlog" in reply(leader)["result"]["notes"][-1]
 
 
 @pytest.mark.spec("O744")
 @pytest.mark.parametrize(("stays", "reason"), [(True, "is online"), (False, "was used in the meantime")])
-def test_durable_that_comes_online_is_kept(leader: Leader, stays: bool, reason: str) -> None:
-    send(leader, MOVE, channel="foo", id=1)
+def test_durable_that_comes_online_is_not_marked(leader: Leader, bridge: Any, stays: bool, reason: str) -> None:
+    send(leader, MOVE, **DURABLE)
     leader.loop.move(1)
     client = leader.client()
     client.subscribe("foo", "again", durable="d")
     if not stays:
         client.close()
-    leader.loop.move(CREATION_S)
-    (answer,) = answers(leader)
-    assert answer["error"].startswith('consumer "d" was created, but the durable was not removed: ')
-    assert reason in answer["error"]
-    assert len(leader.store.state.durables) == 1
+    assert reason in reply(leader)["error"]
+    assert (mark_of(leader), bridge.consumers) == (None, {})
 
 
-@pytest.mark.spec("O742")
-def test_channel_purge_while_a_durable_moves_to_jetstream_advances_the_start_of_the_new_consumer(
-    leader: Leader, jetstream: Any
+@pytest.mark.spec("O1287")
+@pytest.mark.parametrize(
+    ("removed", "start", "text", "count", "next_seq"),
+    [
+        ({101, 102, 103}, 1, "lacks 2 messages that the durable has not acknowledged, the first of which is", 2, 104),
+        ({103}, 1, "lacks message 3, which", 1, 102),
+        ({105}, 1, "lacks message 5, which", 1, 102),
+        (set(), 3, "lacks message 2, which", 1, 103),
+    ],
+)
+def test_missing_messages_fail_the_move_unless_they_are_given_up(
+    leader: Leader, bridge: Any, removed: set[int], start: int, text: str, count: int, next_seq: int
 ) -> None:
-    send(leader, MOVE, channel="foo", id=1)
+    bridge.stored -= removed
+    bridge.start = start
+    assert text in refusal(leader, PLAN, **DURABLE)
+    assert "--accept-loss" in move(leader)["error"]
+    assert (mark_of(leader), bridge.consumers) == (None, {})
+
+    assert move(leader, accept_loss=True)["result"] == MOVED | {"next": next_seq, "given_up": count}
+    assert mark_of(leader).accepted_to == max(removed, default=102) - 100
+
+
+@pytest.mark.spec("O1287")
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"stored": {103, 104, 105}}, "lacks message 2"),
+        ({"stored": {101, 102, 104, 105}}, "lacks message 3"),
+        ({"created": "1970-01-01T00:00:02Z"}, "was recreated"),
+        ({"offset": 99}, "sequences changed"),
+    ],
+)
+def test_change_of_the_stream_during_the_creation_fails_the_move(
+    leader: Leader, bridge: Any, change: dict[str, object], text: str
+) -> None:
+    send(leader, MOVE, **DURABLE)
     leader.loop.move(1)
-    ask(leader, "change.channels.purge", channel="foo", id=1, first=4)
-    leader.loop.move(2 * CREATION_S)
-    assert answers(leader) == [{"result": {"consumer": "d", "stream": "foo", "next": 104}}]
-    assert ([one["opt_start_seq"] for one in jetstream.created], jetstream.awaited) == ([104], [1, 3])
+    vars(bridge).update(change)
+    assert text in reply(leader)["error"]
+    assert (mark_of(leader), bridge.consumers) == (None, {})
 
 
-@pytest.mark.spec("O742")
-def test_stream_that_may_differ_from_the_channel_is_refused(leader: Leader, jetstream: Any) -> None:
-    jetstream.mirror.start = 2
-    assert ask(leader, "read.jetstream.move", channel="foo", id=1)["next"] == 102
-    jetstream.mirror.start = 3
-    assert "only from message 3 on" in refusal(leader, MOVE, channel="foo", id=1)
-    jetstream.mirror.start, jetstream.mirror.trouble = 1, "no space"
-    assert refusal(leader, MOVE, channel="foo", id=1).endswith("no space")
-    assert jetstream.created == []
+@pytest.mark.spec("O1287")
+def test_messages_that_both_sides_remove_during_the_creation_do_not_count(leader: Leader, bridge: Any) -> None:
+    send(leader, MOVE, **DURABLE)
+    leader.loop.move(1)
+    purge(leader, 4)
+    bridge.stored = {104, 105}
+    assert reply(leader) == {"result": MOVED}
+
+
+@pytest.mark.spec("O1288")
+def test_failed_adoption_or_replacement_leaves_the_existing_consumer(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    ask(leader, BACK, **DURABLE)
+    bridge.stored.remove(103)
+    for fields in ({}, {"adopt": True}, {"replace": True}):
+        assert "lacks message 3" in move(leader, **fields)["error"]
+        assert bridge.starts() == {"d": 102}
+
+    bridge.stored.add(103)
+    assert "replace cannot be true" in move(leader, adopt=True, replace=True)["error"]
+    assert move(leader)["result"] == MOVED | {"existed": True}
+
+
+@pytest.mark.spec("O1290")
+@pytest.mark.parametrize(
+    ("config", "trouble", "text"),
+    [
+        ({"retention": "workqueue"}, "", '"workqueue"'),
+        ({"consumer_limits": {"inactive_threshold": 8 * 10**9}}, "", "idle for 8s"),
+        ({}, "no space", "is not being mirrored: no space"),
+    ],
+)
+def test_preview_refuses_the_same_streams_as_the_move(
+    leader: Leader, bridge: Any, config: dict[str, object], trouble: str, text: str
+) -> None:
+    bridge.config |= config
+    bridge.trouble = trouble
+    assert text in refusal(leader, PLAN, **DURABLE)
+    assert text in move(leader)["error"]
+
+
+@pytest.mark.spec("O1290")
+def test_move_waits_for_its_feature_level(leader: Leader, bridge: Any) -> None:
+    bridge.port._batches.feature_level.claim = lambda level: level < 7
+    assert [refusal(leader, verb, **DURABLE) for verb in (PLAN, MOVE)] == ["waiting"] * 2
+    assert bridge.consumers == {}
+
+
+# ---- the move of a marked durable
+
+
+@pytest.mark.spec("O1289")
+def test_repeated_move_changes_only_what_its_options_add(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    mark = mark_of(leader)
+    bridge.stored = {105}
+    assert (move(leader)["result"], mark_of(leader)) == (MOVED | {"existed": True}, mark)
+    for fields in ({"replace": True}, {"consumer": "other"}):
+        assert "--back" in move(leader, **fields)["error"]
+
+    bridge.lost = ((103, 104),)
+    assert move(leader, keep=True, accept_loss=True)["result"]["given_up"] == 2
+    move(leader)
+    assert (mark_of(leader).keeps_jobs, mark_of(leader).accepted_to) == (True, 4)
+
+
+@pytest.mark.spec("O1289")
+@pytest.mark.parametrize("is_unfinished", [False, True])
+def test_missing_consumer_is_reported_and_recreated_at_the_mark(
+    leader: Leader, bridge: Any, is_unfinished: bool
+) -> None:
+    move(leader)
+    purge(leader, 5)
+    assert bridge.watch.problem(1) == ""
+    if is_unfinished:
+        bridge.consumers["d"]["config"]["metadata"]["stan_state"] = "preparing x"
+    else:
+        bridge.consumers.clear()
+    leader.loop.move(WATCH_INTERVAL_S)
+    assert bridge.watch.problem(1) == 'its consumer "d" of stream "foo" is missing'
+
+    assert move(leader)["result"] == MOVED | {"recreated": True}
+    assert (bridge.starts(), bridge.watch.problem(1)) == ({"d": 102}, "")
+
+
+@pytest.mark.spec("O1289")
+@pytest.mark.parametrize("is_during_creation", [False, True])
+def test_recreation_needs_the_start_of_the_consumer(leader: Leader, bridge: Any, is_during_creation: bool) -> None:
+    move(leader)
+    purge(leader, 5)
+    bridge.consumers.clear()
+    if is_during_creation:
+        send(leader, MOVE, **DURABLE)
+        leader.loop.move(1)
+    bridge.stored = {104, 105}
+    answer = reply(leader) if is_during_creation else move(leader)
+    assert "now begins at 104, after its start at 102" in answer["error"]
+    assert bridge.consumers == {}
+    assert move(leader, accept_loss=True)["result"] == MOVED | {"next": 104, "recreated": True, "given_up": 2}
+
+
+@pytest.mark.spec("O1289")
+def test_consumer_that_cannot_be_checked_or_reached_is_not_reported_as_fine(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    bridge.is_down = True
+    leader.loop.move(WATCH_INTERVAL_S)
+    assert bridge.watch.problem(1) == "its consumer cannot be checked (JetStream is down)"
+    bridge.is_down = False
+    leader.loop.move(WATCH_INTERVAL_S)
+    assert bridge.watch.problem(1) == ""
+
+    bridge.stream = "other"
+    assert bridge.watch.problem(1) == 'the channel has no mirror or source for stream "foo"'
+    assert 'stream is now "other"' in move(leader)["error"]
+
+
+# ---- the rollback
+
+
+@pytest.mark.spec("O749")
+@pytest.mark.parametrize("is_down", [False, True])
+def test_rollback_leaves_the_position_alone_and_needs_no_jetstream(leader: Leader, bridge: Any, is_down: bool) -> None:
+    move(leader)
+    bridge.consumers["d"]["ack_floor"]["stream_seq"] = 104
+    bridge.is_down = is_down
+    hint = {} if is_down else {"repeated": 3, "reset_to": 5}
+    expected = MOVED | {"next": 2, "was_moved": True} | hint
+    assert ask(leader, PLAN_BACK, **DURABLE) == expected
+    assert "was used in the meantime" in refusal(leader, BACK, **DURABLE, offline_since_ns=1)
+    assert mark_of(leader) is not None
+
+    assert ask(leader, BACK, **DURABLE) == expected
+    assert (mark_of(leader), leader.store.state.subscriptions[1].floor) == (None, 1)
+    assert "was_moved" not in ask(leader, BACK, **DURABLE)
+
+
+@pytest.mark.spec("O749")
+@pytest.mark.parametrize(
+    ("floor", "change", "text", "count"),
+    [
+        (102, {}, 'removed messages 3 to 3, which consumer "d" has not acknowledged', 1),
+        (103, {"offset": 101}, "removed messages 3 to 3", 1),
+        (103, {"offset": 101, "start": 4}, "it is unknown whether", 2),
+        (103, {"is_down": True}, "JetStream is down", 2),
+        (103, {"consumers": {}}, 'no consumer "d"', 2),
+    ],
+)
+def test_rollback_that_may_skip_removed_messages_needs_force(
+    leader: Leader, bridge: Any, floor: int, change: dict[str, object], text: str, count: int
+) -> None:
+    move(leader)
+    purge(leader, 4)
+    bridge.consumers["d"]["ack_floor"]["stream_seq"] = floor
+    vars(bridge).update(change)
+    for verb in (PLAN_BACK, BACK):
+        error = refusal(leader, verb, **DURABLE)
+        assert text in error
+        assert "--force" in error
+    assert ask(leader, BACK, **DURABLE, force=True)["may_lose"] == count
+    assert mark_of(leader) is None
+
+
+@pytest.mark.spec("O749")
+def test_rollback_accepts_removed_messages_that_the_consumer_has_acknowledged(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    purge(leader, 4)
+    bridge.consumers["d"]["ack_floor"]["stream_seq"] = 103
+    assert ask(leader, BACK, **DURABLE) == MOVED | {"next": 4, "repeated": 0, "was_moved": True}

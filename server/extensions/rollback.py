@@ -1,0 +1,117 @@
+"""Decides whether a durable that has moved to JetStream can return without a loss, and clears its mark (O749).
+
+A *rollback* leaves the durable's position alone, so it may repeat messages but cannot skip one that the channel has.
+The consumer matters only for messages that the channel has removed since the move, and for the operator's information.
+"""
+
+from typing import NamedTuple
+
+from server.broker.requests.administration import Durable
+from server.config.units import quote
+from server.errors import RequestError
+from server.extensions.durable_position import DurablePosition, offline_since_ns
+from server.extensions.port import BrokerPort, Respond, replying
+from server.protocol.data_api import InvalidValueError
+from server.protocol.data_requests import NEEDS_NEW_TOOL, ConsumerPosition, FindConsumerPosition, MoveDurableBack
+from store.entries.operations import MoveMark
+
+
+class ConsumerFloor(NamedTuple):
+    """What is known about the progress of a durable's consumer."""
+
+    stream: str = ""
+    consumer: str = ""
+    next: int = 0
+    """The channel sequence below which the consumer has passed every message, or 0 if that is unknown."""
+    problem: str = ""
+    """The reason why `next` is unknown."""
+
+
+class Rollback:
+    """One request to roll back a durable's move, or to preview that. The constructor and methods raise RequestError."""
+
+    def __init__(self, port: BrokerPort, request: FindConsumerPosition | MoveDurableBack) -> None:
+        self._port = port
+        self._request = request
+        self.channel = port.admin.channel(request.channel)
+        self.durable = self._find()
+        self.mark = self.durable.moved
+        self.wanted = request.consumer if isinstance(request, FindConsumerPosition) else None
+        """The name that the operator has given for the consumer, if any."""
+        if self.mark is not None and self.wanted not in (None, self.mark.consumer):
+            allowed = f"{quote(self.mark.consumer)}, to which the durable has moved"
+            raise InvalidValueError("consumer", self.wanted, allowed)
+
+        expected_ns = request.offline_since_ns if isinstance(request, MoveDurableBack) else None
+        self._offline_since_ns = offline_since_ns(self.durable) if expected_ns is None else expected_ns
+
+    @property
+    def needs_consumer(self) -> bool:
+        """Whether the rollback is refused unless the consumer has acknowledged what the channel has removed."""
+        has_removed = DurablePosition.of(self.durable, 0).first < self._port.first_unexpired(self.channel)
+        return self.mark is not None and has_removed and not self._request.force
+
+    def finish(self, floor: ConsumerFloor, done: Respond[ConsumerPosition]) -> None:
+        """Check the rollback, clear the mark unless this is a preview, and pass the result to `done`."""
+        request, channel, mark = self._request, self.channel, self.mark
+        durable = self._find()
+        if offline_since_ns(durable) != self._offline_since_ns or durable.moved != mark:
+            raise self._refusal(
+                f"durable {quote(durable.durable_name)} was used in the meantime: run the command again"
+            )
+
+        channel_first = self._port.first_unexpired(channel)
+        consumer_next = min(floor.next, channel.last_seq + 1)  # the consumer can be ahead of a source
+        position = DurablePosition.of(durable, 0)
+        stored = position.starting_at(channel_first)
+        result = ConsumerPosition(
+            consumer=floor.consumer if mark is None else mark.consumer,
+            stream=floor.stream if mark is None else mark.stream,
+            next=stored.first,
+            repeated=stored.unacked_before(consumer_next) if consumer_next else None,
+            reset_to=consumer_next if consumer_next > stored.first else 0,
+            marks=True,
+            was_moved=mark is not None,
+        )
+        if mark is None:
+            done(result)
+            return
+
+        unprocessed = position.starting_at(consumer_next)
+        result.may_lose = unprocessed.unacked_before(channel_first)
+        if result.may_lose and not request.force:
+            raise self._removed_error(mark, floor, unprocessed.first, channel_first - 1)
+        self._port.admin.channel_to_change(channel.name, channel.channel_id)  # raises if the channel is frozen
+        if isinstance(request, FindConsumerPosition):
+            done(result)
+        else:
+            # The channel may remove more before the entry is applied, so the entry repeats the check.
+            first_seq_max = None if request.force else unprocessed.first
+            self._port.admin.unmark_durable(durable, first_seq_max, request.requester, replying(done, lambda: result))
+
+    def _find(self) -> Durable:
+        durable = self._port.admin.offline_durable(self._request.channel, self._request.id)
+        if durable is None:
+            raise self._refusal("the durable was removed or reset in the meantime: run the command again")
+        return durable
+
+    def _removed_error(self, mark: MoveMark, floor: ConsumerFloor, first: int, last: int) -> RequestError:
+        removed = f"the channel has removed messages {first} to {last}"
+        consumer = f"consumer {quote(mark.consumer)}"
+        force = f"pass --force to give them up {NEEDS_NEW_TOOL}"
+        if not floor.next:
+            return self._refusal(
+                f"{removed}, and it is unknown whether {consumer} has acknowledged them: {floor.problem}."
+                f" Correct that, or {force}"
+            )
+
+        advice = "let it finish them"
+        if self._port.limits_of(self.channel.name).remove_acked and not mark.keeps_jobs:
+            # The work queue releases each job as soon as the stream has it, so the consumer may never catch up.
+            advice = (
+                f"repeat the move with --keep, let the consumer pass message {self.channel.last_seq}, and try again"
+            )
+        return self._refusal(f"{removed}, which {consumer} has not acknowledged: {advice}, or {force}")
+
+    def _refusal(self, text: str) -> RequestError:
+        return RequestError(text, field="id", value=self._request.id)
