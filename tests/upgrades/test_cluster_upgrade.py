@@ -22,7 +22,7 @@ from tests.support.clients.failovers import loaded
 from tests.support.clients.raw_client import RawClient
 from tests.support.clients.worker import ClientWorker, data_of, publish_all
 from tests.support.cluster.agreement import all_follow, end_alike
-from tests.support.commands.admin_process import in_process
+from tests.support.commands.admin_process import Done, in_process
 from tests.support.monitoring.pages import wait_page
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import free_port
@@ -248,9 +248,31 @@ async def jetstream_command(release: Release, nodes: ThreeNodes, *words: str) ->
 async def check_move_durable(
     release: Release, nodes: ThreeNodes, nats: RawNats, unacked: list[tuple[int, bytes]]
 ) -> None:
-    """Replace the durable `billing` with a consumer, which must begin with the `unacked` messages."""
-    await jetstream_command(release, nodes, "move-durable", "orders.eu", "billing", "--yes")
+    """Move the durable `billing` to a consumer, which must begin with the `unacked` messages, and move it back.
+
+    The tool of `release` expects the move to remove the durable, and goes back by resetting it.
+    """
+    await asyncio.to_thread(
+        nodes.wait_until, lambda: levels(nodes.wait_leader())[0] == FEATURE_LEVEL, "the level is in effect"
+    )
+    move = ("move-durable", "orders.eu", "billing", "--yes")
+    await jetstream_command(release, nodes, *move)
     assert await pull(nats, "orders-eu.billing", unacked[-1][1]) == unacked
+    assert (await our_move(nodes, "--back", "--dry-run")).document["moved_consumer"] == "billing"
+
+    assert (await jetstream_command(release, nodes, *move, "--back"))["next"] == unacked[0][0]
+    assert "moved_consumer" not in (await our_move(nodes, "--back", "--dry-run")).document
+
+
+async def our_move(nodes: ThreeNodes, *options: str) -> Done:
+    """Run this release's `move-durable` for the durable `billing`."""
+    words = ("jetstream", "move-durable", "orders.eu", "billing", *options, "--yes", "--json")
+    return await asyncio.to_thread(in_process, *words, "--server", nodes.url, "--cluster", nodes.cluster_id)
+
+
+async def assert_move_refused(nodes: ThreeNodes, reason: str, *options: str) -> None:
+    done = await our_move(nodes, *options)
+    assert (done.status, reason in done.err) == (1, True), done
 
 
 async def upgrade_bridge(nodes: ThreeNodes, former: Release, load: BridgeLoad) -> None:
@@ -264,8 +286,11 @@ async def upgrade_bridge(nodes: ThreeNodes, former: Release, load: BridgeLoad) -
             assert done.status == 0, done
 
     last, (first, second) = nodes.wait_leader(), nodes.followers()
+    await assert_move_refused(nodes, "upgrade all nodes first")
+    await assert_move_refused(nodes, "upgrade all nodes first", "--back")
     await asyncio.to_thread(start, nodes, first, OURS)
     await lead(first)
+    await assert_move_refused(nodes, "feature level 7 is not in effect")
     await publish_again(load.client, "orders.new", b"first")
     await wait_logged(first, 'Created stream "orders-new"')
     await lead(last)
@@ -289,6 +314,7 @@ async def wait_logged(node: ClusterNode, text: str) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.timeout(400)
+@pytest.mark.spec("O1294")
 async def test_jetstream_mirror_and_source_copy_each_message_once_during_a_rolling_upgrade(
     former: Release, tmp_path: Path
 ) -> None:

@@ -7,7 +7,6 @@ The cluster is that of docs/operate/secure.md. The publishers `shop` and `store`
 
 import itertools
 import re
-import shlex
 import sys
 from collections import Counter
 from pathlib import Path
@@ -47,18 +46,6 @@ READERS = {"orders.eu": ("billing", "invoicing", "shipping"), "orders.us": ("shi
 
 STEP = 20
 """The number of new messages per channel that each check of the traffic waits for."""
-
-DELETE_CONSUMER = """
-import asyncio, ssl, nats
-
-async def main():
-    tls = ssl.create_default_context(cafile="node-1/ca.pem")
-    async with await nats.connect("tls://alice:secret@node-1:4222", tls=tls) as connection:
-        assert await connection.jetstream(timeout=30).delete_consumer("orders-eu", "billing")
-
-asyncio.run(main())
-"""
-"""Does what `nats consumer rm` does, since that program is not installed."""
 
 
 def write_original_data(directory: Path) -> None:
@@ -147,7 +134,7 @@ class Shop:
 
     def __init__(self, terminal: Terminal, directory: Path) -> None:
         self._terminal = terminal
-        self._directory = directory
+        self.directory = directory
         self.python = f"PYTHONPATH={stan_client().environment['PYTHONPATH']} {sys.executable}"
         self._reported = 0.0
         for name in SERVICES:
@@ -164,7 +151,7 @@ class Shop:
 
     def events(self, name: str, event: str, channel: str) -> list[tuple[float, str]]:
         """Return the time and data of each message of `channel` that the service has `processed` or had `acked`."""
-        *lines, _unfinished = (self._directory / f"{name}.log").read_text().split("\n")
+        *lines, _unfinished = (self.directory / f"{name}.log").read_text().split("\n")
         rows = map(str.split, lines)
         return [(float(time), data) for time, *kind, data in rows if kind == [event, channel]]
 
@@ -211,7 +198,7 @@ def move_subscribers(terminal: Terminal, shop: Shop, page: Page) -> None:
     shop.start("jetstream", "shipping")
 
     shop.stop("billing")
-    move, moved = page.take("billing --keep")
+    move, moved = page.take("billing --dry-run")
     terminal.run(alone(move), "…" + moved.replace("message 2", "message …"))
     shop.start("jetstream", "billing")
     shop.check_traffic()
@@ -219,7 +206,10 @@ def move_subscribers(terminal: Terminal, shop: Shop, page: Page) -> None:
     shop.stop("billing")
     done = shop.processed("billing", "orders.eu")
     shop.wait_published("orders.eu")
-    terminal.run(alone(*page.take("--back")))
+    back, resumes = page.take("--back")
+    terminal.run(f"{alone(back)} | tee back.txt", "…" + re.sub(r"\d+", "…", resumes))
+    (reset,) = re.findall(r"`(stan-admin durables reset .*?)`", (shop.directory / "back.txt").read_text())
+    terminal.run(f"{reset} --yes")
     shop.start("stan", "billing")
     shop.check_traffic()
     repeated = (shop.processed("billing", "orders.eu") - done).keys() & done.keys()
@@ -230,7 +220,7 @@ def move_publishers(terminal: Terminal, machines: Machines, shop: Shop, page: Pa
     """Switch the channels in two waves, and move the remaining subscribers between them."""
     # The first wave includes both sides of `invoicing`. Two subscribers stay behind, and `store` keeps publishing.
     shop.stop("shop", "invoicing")
-    terminal.run("stan-admin jetstream move-durable orders.eu invoicing --keep --yes --server local://")
+    terminal.run("stan-admin jetstream move-durable orders.eu invoicing --yes --server local://")
     (verify,), (sources,) = page.take("jetstream verify"), page.take("source:")
     terminal.run(alone(verify), *2 * ["…are equal from sequence 1 …"])
     machines.restart_with(sources)
@@ -241,8 +231,7 @@ def move_publishers(terminal: Terminal, machines: Machines, shop: Shop, page: Pa
     # They follow their publishers, each with a backlog.
     shop.stop("billing", "ledger")
     shop.wait_published("bills")
-    terminal.run(f"{shop.python} -c {shlex.quote(DELETE_CONSUMER)}")
-    terminal.run("stan-admin jetstream move-durable orders.eu billing --yes --server local://")
+    terminal.run("stan-admin jetstream move-durable orders.eu billing --replace --yes --server local://")
     terminal.run("stan-admin jetstream move-durable bills ledger --yes --server local://")
     shop.start("jetstream", "billing", "ledger")
     shop.check_traffic()
@@ -259,6 +248,7 @@ def finish(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> No
     """Replace the nodes with nats-server, go back, replace them again, and delete the channels' data."""
     terminal.run(alone(*page.take("clients ls")), *(f"{channel} from …" for channel in READERS))
     terminal.run("stan-admin clients ls --server local:// --json", "[]")
+    terminal.run("stan-admin durables ls --server local:// | grep -c ' moved *$'", "5")
     (print_config,), (serve,) = page.take("--print_nats_config"), page.take("nats-server -c")
     (wait_healthy,) = page.take("healthz")
 

@@ -1,12 +1,15 @@
-"""Tests `move-durable` behind a source, and `move-durable --back`, against a real JetStream."""
+"""Tests `move-durable` behind a source, `--back` and the other commands for moved durables, with a real JetStream."""
 
 import asyncio
 import json
+import re
+import shlex
 from contextlib import asynccontextmanager
 
 import pytest
 import pytest_asyncio
 
+from server.admin.jetstream.move_durable import NEW_LEVEL
 from server.extensions.jetstream.api import JetStream
 from server.nats.dial import Security
 from server.nats.link import Link
@@ -20,11 +23,17 @@ from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.asyncio
 
-SOURCES = {"published": "published", "deleted": "deleted", "shared": "shared/shared", "filtered": "filtered/filtered"}
+SOURCES = {"published": "published", "deleted": "deleted", "shared": "shared/shared"}
 CONFIGURATION = f"""streaming {{
   allow_data_requests: true
-  jetstream {{ mirror: ["test.>"], source: {json.dumps([f"{name}={entry}" for name, entry in SOURCES.items()])} }}
-  store_limits {{ channels {{ test.failed_messages_are_not_skipped: {{ max_deliveries: 2 }} }} }}
+  jetstream {{
+    mirror: ["test.>", "queue.>"]
+    refuse_publishes: false
+    source: {json.dumps([f"{name}={entry}" for name, entry in SOURCES.items()])}
+  }}
+  store_limits {{ channels {{
+    queue.full: {{ remove_acked: true, refuse_when_full: true, keep_for: ["d"] }}
+  }} }}
 }}"""
 
 
@@ -65,11 +74,11 @@ def url(nats, tmp_path_factory):
 
 @pytest_asyncio.fixture
 async def scene(url, request):
-    """A mirrored channel of ten messages. Its durable "d" has acknowledged two, and was moved with --keep."""
+    """A mirrored channel of ten messages. Its durable "d" has acknowledged two, and has been moved."""
     async with scene_of(url, request.node.name.replace("_", ".", 1).replace("[", "-").rstrip("]")) as scene:
         await scene.publish(10)
         await scene.use("d", 2, (1, 2))
-        await scene.moved("d", "--keep")
+        await scene.moved("d")
         yield scene
 
 
@@ -106,36 +115,47 @@ async def resumes_at(scene):
     return subscription.sequences[0]
 
 
-async def assert_stays(scene, reason, first=3):
-    error = await scene.refusal("d", "--back", "--consumer", "d")
-    assert reason in error
-    assert f"resumes at message {first} " in error
-    assert f"`stan-admin durables reset {scene.channel} d --client app --to SEQ`" in error
-    assert await resumes_at(scene) == first
-    return error
+async def admin(scene, *words):
+    return await asyncio.to_thread(in_process, *words, "--server", scene.url)
+
+
+async def listed_state(server):
+    """Return the STATE of the only durable that `durables ls` lists."""
+    done = await asyncio.to_thread(in_process, "durables", "ls", "--server", f"local://{server.pid}")
+    _heading, row = done.out.splitlines()
+    return row.split()[-1]
 
 
 # ---- behind a source
 
 
-@pytest.mark.spec("O748", "O749")
+@pytest.mark.spec("O748", "O749", "O1294", "O1296")
 async def test_subscriber_moves_after_its_publishers_and_back(tmp_path):
     settings = "streaming { allow_data_requests: true, jetstream { %s } }"
-    source = settings % 'source: ["orders=orders"], refuse_publishes: true'
+    source = settings % 'source: ["orders=orders"]'
     with NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}" }}') as nats:
         async with scene_of(nats.url, "orders") as scene:
             with server_with(nats, tmp_path, settings % 'mirror: ["orders"]'):
                 await scene.publish(5)
-            with server_with(nats, tmp_path, source):
+            with server_with(nats, tmp_path, source) as server:
                 await publish_to_stream(scene, 5)
                 await scene.use("d", 10, (1, 2, 3, 7))
-                done = await scene.move("d", "--keep")
+                assert NEW_LEVEL in (await scene.move("d", "--dry-run")).out
+                unconfirmed = await scene.move("d", "--keep")
+                assert (unconfirmed.status, NEW_LEVEL in unconfirmed.err) == (1, True), unconfirmed
+                assert await scene.consumers() == []
+
+                done = await scene.move("d", "--yes")
+                assert NEW_LEVEL not in (await scene.move("d", "--dry-run")).out
                 assert (done.status, "STAN publish" in done.err) == (0, False), done
                 assert await scene.drain("d") == [4, 5, 6, 8, 9, 10]
+                assert await listed_state(server) == "moved"
 
                 await publish_to_stream(scene, 1)
-                assert (await scene.moved("d", "--back"))["next"] == 11
-                assert await resumes_at(scene) == 11
+                back = await scene.moved("d", "--back")
+                assert (back["next"], back["repeated"], back["reset_to"]) == (4, 6, 11)
+                assert await listed_state(server) == "offline"
+                assert await resumes_at(scene) == 4
 
 
 @pytest.mark.spec("O748")
@@ -158,15 +178,16 @@ async def test_backlog_with_a_stan_publish_is_refused_until_it_is_acknowledged(u
 
 
 @pytest.mark.spec("O748", "O749")
-async def test_backlog_that_the_stream_lacks_is_refused_in_both_directions(url):
+async def test_backlog_that_the_stream_lacks_is_refused_but_does_not_prevent_the_way_back(url):
     async with scene_of(url, "deleted") as scene:
         await publish_to_stream(scene, 6)
         await scene.use("d", 6, (1, 2))
-        await scene.moved("d", "--keep")
+        await scene.moved("d")
         await scene.api("STREAM.MSG.DELETE", seq=4)
         await pull(scene, 2)
+        assert (await scene.moved("d", "--back"))["next"] == 3
         assert "its messages from 4 on are not exactly" in await scene.refusal("d", "--consumer", "second")
-        await assert_stays(scene, "its messages from 4 on are not exactly")
+        assert await resumes_at(scene) == 3
 
 
 @pytest.mark.spec("O748")
@@ -183,128 +204,133 @@ async def test_durable_behind_a_shared_stream_moves_once_it_has_caught_up(url):
         assert await scene.drain("d") == [5]
 
 
-@pytest.mark.spec("O749")
-async def test_way_back_needs_the_filter_of_the_source(url):
-    async with scene_of(url, "filtered") as scene:
-        await publish_to_stream(scene, 6)
-        await scene.use("d", 6, (1, 2))
-        await scene.moved("d", "--keep")
-        await pull(scene, 2)
-        assert (await scene.moved("d", "--back", "--dry-run"))["next"] == 5
-        await declare(scene, filter_subject="filtered.other")
-        await assert_stays(scene, 'has the filter "filtered.other", allowed: "filtered"')
-
-
 # ---- the way back from a mirror's stream
 
 
-@pytest.mark.spec("O749")
-async def test_durable_returns_to_the_first_unacknowledged_message(scene):
+@pytest.mark.spec("O749", "O1295")
+async def test_durable_keeps_its_position_and_the_suggested_reset_shortens_the_repetition(scene):
     await pull(scene, 3)
     await pull(scene, 1, verdict=b"")
     await pull(scene, 2)
-    assert (await scene.moved("d", "--back", "--dry-run"))["next"] == 6
-    assert await resumes_at(scene) == 3
+    planned = await scene.moved("d", "--back", "--dry-run")
+    assert (planned["next"], planned["repeated"], planned["reset_to"]) == (3, 3, 6)
+
     done = await scene.move("d", "--back", "--yes")
-    assert "resumes at message 6" in done.out
-    assert "delivered again" in done.err
+    assert "resumes at message 3: this repeats 3 messages" in done.out, done
+    assert "never reset" in done.err
+    assert "is not marked as moved" in (await scene.move("d", "--back", "--dry-run")).out
+    assert (await scene.moved("d", "--back"))["next"] == 3
+
+    (suggested,) = re.findall(r"`stan-admin (durables reset .*?)`", done.err)
+    assert (await admin(scene, *shlex.split(suggested), "--yes")).status == 0
     assert await resumes_at(scene) == 6
-    assert (await scene.moved("d", "--back"))["next"] == 6
 
 
 @pytest.mark.spec("O749")
-async def test_declared_consumer_must_be_named(scene):
+async def test_message_that_a_reset_of_the_consumer_has_passed_is_not_skipped(scene):
+    """The redelivery makes up for the missing delivery, so the consumer's counters show no trace of the reset."""
+    await scene.api("CONSUMER.RESET", "d", seq=4)
+    await pull(scene, 1, verdict=b"-NAK")
+    await pull(scene, 3)
+    await scene.moved("d", "--back")
+    assert await resumes_at(scene) == 3
+
+
+@pytest.mark.spec("O749")
+async def test_acks_after_a_poison_message_are_kept(url):
+    async with scene_of(url, "test.poison") as scene:
+        await scene.publish(6)
+        await scene.use("d", 6, (1, 3, 4, 5))
+        await scene.moved("d")
+        assert "durables reset" not in (await scene.move("d", "--back", "--yes")).err
+        async with await RawClient.connect(url, "app") as client:
+            subscription = await client.subscribe(scene.channel, durable_name="d", auto_ack=False)
+            await subscription.wait_until(lambda: 6 in subscription.sequences)
+            await client.close()
+        assert subscription.sequences == [2, 6]
+
+
+@pytest.mark.spec("O749")
+async def test_declared_consumer_is_found_by_the_mark(scene):
     await declare(scene, filter_subject=scene.channel)
     await pull(scene, 3)
-    assert 'The default name is "d"' in await scene.refusal("d", "--back")
-    assert 'has no consumer "x"' in await scene.refusal("d", "--back", "--consumer", "x")
-    assert (await scene.moved("d", "--back", "--consumer", "d"))["next"] == 6
+    back = await scene.moved("d", "--back")
+    assert (back["consumer"], back["next"], back["reset_to"]) == ("d", 3, 6)
 
 
-@pytest.mark.spec("O749")
-async def test_failed_messages_are_not_skipped(scene):
-    await pull(scene, 2, verdict=b"-NAK")
-    await pull(scene, 7)
-    assert "which is message 11 of the channel" in await assert_stays(scene, "has max_deliver 2")
-    await declare(scene)
-    await assert_stays(scene, "has max_deliveries 2")
+@pytest.mark.spec("O749", "O1295")
+async def test_way_back_waits_until_the_consumer_has_finished_what_the_channel_has_removed(scene):
+    await scene.purge(5)
+    await pull(scene, 2)
+    assert "--force" in await scene.refusal("d", "--back")
+    assert "--force" in await scene.refusal("d", "--back", "--dry-run")
+    assert (await scene.moved("d", "--back", "--force", "--dry-run"))["may_lose"] == 1
+
+    await pull(scene, 1)
+    assert "may_lose" not in await scene.moved("d", "--back")
+    assert await resumes_at(scene) == 6
 
 
-@pytest.mark.spec("O749")
-async def test_messages_that_exhausted_a_former_limit_are_not_skipped(scene):
-    await declare(scene, max_deliver=2)
-    await pull(scene, 2, verdict=b"-NAK")
-    await pull(scene, 7)
-    await declare(scene)
-    await assert_stays(scene, "has given up on messages")
-
-
-@pytest.mark.spec("O749")
-async def test_message_that_succeeded_after_a_failure_counts_as_processed(scene):
-    await pull(scene, 1, verdict=b"-NAK")
-    await pull(scene, 3)
-    done = await scene.move("d", "--back", "--yes")
-    assert "resumes at message 6" in done.out
-    assert "was ever reset" in done.err
-
-
-@pytest.mark.spec("O749")
-@pytest.mark.parametrize(
-    ("settings", "reason"),
-    [
-        pytest.param({"ack_policy": "none"}, 'ack policy "none"', id="none"),
-        pytest.param({"ack_policy": "all"}, 'ack policy "all"', id="all"),
-        pytest.param({"deliver_policy": "last"}, 'deliver policy "last"', id="last"),
-        pytest.param({"deliver_policy": "by_start_sequence", "opt_start_seq": 4}, "at stream sequence 4", id="later"),
-    ],
-)
-async def test_recreated_consumer_is_refused(scene, settings, reason):
+@pytest.mark.spec("O749", "O1295")
+async def test_force_returns_without_the_consumer_and_says_what_may_be_lost(scene):
+    await scene.purge(5)
     await scene.api("CONSUMER.DELETE", "d")
-    await declare(scene, **settings)
-    await pull(scene, 1 if "deliver_policy" in settings else 4, verdict=b"" if "none" in settings.values() else b"+ACK")
-    await assert_stays(scene, reason)
+    assert "--force" in await scene.refusal("d", "--back")
+    done = await scene.move("d", "--back", "--force", "--yes")
+    assert "the consumer's position is unknown" in done.out, done
+    assert "has removed 3 earlier messages" in done.out
+    assert await resumes_at(scene) == 6
 
 
 @pytest.mark.spec("O749")
-async def test_durable_that_was_reset_below_the_start_of_its_consumer_stays(scene):
-    """The redelivery makes up for the missing delivery, so only the recorded start shows the gap."""
-    await pull(scene, 1, verdict=b"-NAK")
-    await pull(scene, 3)
-    words = ("durables", "reset", scene.channel, "d", "--to", "2", "--yes", "--server", scene.url)
-    assert (await asyncio.to_thread(in_process, *words)).status == 0
-    await assert_stays(scene, "started at stream sequence 3", first=2)
-
-
-@pytest.mark.spec("O749")
-async def test_reset_consumer_is_refused(scene):
-    await scene.api("CONSUMER.RESET", "d", seq=4)
-    await pull(scene, 3)
-    await assert_stays(scene, "at most 3 of the 4 messages")
-
-
-@pytest.mark.spec("O749")
-@pytest.mark.parametrize("verb", ["PURGE", "MSG.DELETE"], ids=["purged", "deleted"])
-async def test_removed_messages_are_not_skipped(scene, verb):
-    await scene.api(f"STREAM.{verb}", seq=4)
-    await pull(scene, 3)
-    await assert_stays(scene, "the stream lacks messages")
-
-
-@pytest.mark.spec("O749")
-async def test_stream_ahead_of_the_channel_is_refused(scene):
-    await publish_to_stream(scene, 1)
-    await pull(scene, 9)
-    await assert_stays(scene, "cannot follow consumer")
-
-
-@pytest.mark.spec("O749")
-async def test_wrong_durable_or_arguments_are_refused(scene):
-    await pull(scene, 3)
-    await scene.use("other", 1, ())
-    assert "belongs to another durable" in await scene.refusal("other", "--back", "--consumer", "d")
-    assert "cannot be combined" in await scene.refusal("--all", "--back")
+async def test_online_durable_is_refused(scene):
     async with await RawClient.connect(scene.url, "app") as client:
         await client.subscribe(scene.channel, durable_name="d", auto_ack=False)
         assert "is online" in await scene.refusal("d", "--back")
         await client.close()
     assert await resumes_at(scene) == 3
+
+
+# ---- moving again, and the other commands
+
+
+@pytest.mark.spec("O1294")
+async def test_output_says_what_happens_to_the_consumer(scene):
+    assert "it already existed" in (await scene.move("d", "--keep")).out
+    await scene.api("CONSUMER.DELETE", "d")
+    assert "recreates the missing pull consumer" in (await scene.move("d", "--dry-run")).out
+    assert "has been recreated" in (await scene.move("d", "--yes")).out
+
+    await scene.use("d", 8, (3,))  # the resume clears the mark
+    assert "--adopt" in await scene.refusal("d")
+    assert "uses the existing" in (await scene.move("d", "--adopt", "--dry-run")).out
+    assert "pass --yes" in (await scene.move("d", "--replace", "--keep")).err
+    await scene.api("STREAM.MSG.DELETE", seq=5)
+    assert "--accept-loss" in await scene.refusal("d", "--replace", "--dry-run")
+    assert "gives up 1 message" in (await scene.move("d", "--replace", "--accept-loss", "--yes")).out
+    assert await scene.drain("d") == [4, 6, 7, 8, 9, 10]
+
+
+@pytest.mark.spec("O1296")
+async def test_moved_durable_is_not_reset_and_is_removed_only_by_name(scene):
+    done = await admin(scene, "durables", "reset", scene.channel, "d", "--to", "new", "--yes")
+    assert done.status == 1
+    assert f"`stan-admin jetstream move-durable {scene.channel} d --client app --back`" in done.err
+
+    done = await admin(scene, "durables", "rm", scene.channel, "*", "--yes", "--json")
+    assert (done.document, "moved to JetStream" in done.err) == ([], True)
+    done = await admin(scene, "durables", "rm", scene.channel, "d", "--yes", "--json")
+    assert done.document["moved_consumer"] == "d"
+    assert ("backlog" in done.err, "keep_for" in done.err) == (False, False)
+    assert await scene.drain("d") == list(range(3, 11))
+
+
+@pytest.mark.spec("O1296")
+async def test_removal_warns_if_the_work_queue_would_wait_for_the_moved_durable(url):
+    async with scene_of(url, "queue.full") as scene:
+        await scene.publish(2)
+        await scene.use("d", 2, (1,))
+        assert "--accept-drops" in await scene.refusal("d")
+        await scene.moved("d", "--accept-drops")
+        done = await admin(scene, "durables", "rm", scene.channel, "d", "--dry-run")
+        assert '`keep_for` lists "d"' in done.err, done

@@ -1,0 +1,101 @@
+"""`stan-admin jetstream move-durable --back`, which returns from a JetStream consumer to its durable (O1295).
+
+The durable's position never changes here. A consumer's ack floor also passes messages that nobody has processed, so
+only the operator can decide to follow it, with `durables reset`.
+"""
+
+from dataclasses import dataclass
+
+from server.admin.access.connection import ClusterAddress
+from server.admin.access.data_requests import DataLink, run_linked
+from server.admin.consumers.durables import command_for, confirm_for, find_durable, full_name
+from server.admin.jetstream.move_requests import request_from_new_leader, request_to_end
+from server.admin.terminal.output import counted, finish_dry_run, show_result, warn
+from server.config.units import quote
+from server.protocol.data_requests import ConsumerPosition, DurableInfo, FindConsumerPosition, MoveDurableBack
+
+
+@dataclass(frozen=True, slots=True)
+class MoveBackOptions:
+    """The arguments of `move-durable --back`."""
+
+    channel: str
+    consumer: str | None
+    force: bool
+    owner: str | None
+    """The cluster group that had the channel before the durable was looked up, if any."""
+
+
+def move_back(
+    address: ClusterAddress,
+    options: MoveBackOptions,
+    names: tuple[str, str, str],
+    *,
+    yes: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    """Clear the mark of the durable that `names` identifies. Neither its position nor its consumer is changed."""
+    channel = options.channel
+
+    async def preview(data: DataLink) -> tuple[DurableInfo, ConsumerPosition]:
+        durable = await find_durable(data, channel, *names)
+        request = FindConsumerPosition(channel=channel, id=durable.id, consumer=options.consumer, force=options.force)
+        return durable, await request_to_end(data, request, options.owner)
+
+    durable, position = run_linked(address, preview)
+    effect = _effect(durable, channel, position)
+    if dry_run:
+        _print_reset_hint(address, channel, durable, position)
+        finish_dry_run(effect, durable.document("refused") | position.document("marks"), as_json=as_json)
+    owner = confirm_for(address, [(channel, durable)], options.owner, f"{effect}. Continue?", yes=yes)
+
+    request = MoveDurableBack(
+        channel=channel, id=durable.id, offline_since_ns=durable.offline_since_ns, force=options.force
+    )
+    result = run_linked(address, lambda data: request_from_new_leader(data, request, owner))
+    if not result.was_moved:
+        # Without a mark, the server knows the consumer only from the preview: --consumer may have named it, or a
+        # retry after a leader change has found the mark cleared already.
+        result = position.model_copy(update={"next": result.next})
+
+    document = durable.document("refused", "moved_stream", "moved_consumer", "keeps_jobs") | result.document("marks")
+    show_result(document, f"durable {quote(durable.durable)} {describe_position(result)}", as_json=as_json)
+    _print_reset_hint(address, channel, durable, result)
+
+
+def _effect(durable: DurableInfo, channel: str, position: ConsumerPosition) -> str:
+    name = full_name(durable, channel)
+    if not position.was_moved:
+        return f"Moving back changes nothing, because {name} is not marked as moved. It {describe_position(position)}"
+    return (
+        f"Moving back from consumer {quote(position.consumer)} of stream {quote(position.stream)} leaves that consumer"
+        f" unchanged, and {name} {describe_position(position)}"
+    )
+
+
+def describe_position(position: ConsumerPosition) -> str:
+    """Return the predicate of a sentence about the durable: where it resumes, and what is repeated or may be lost."""
+    text = f"resumes at message {position.next}: "
+    if position.repeated is None:
+        text += "the consumer's position is unknown, so everything that it has processed from there on is repeated"
+    else:
+        text += f"this repeats {counted(position.repeated, 'message')} that the consumer may have processed"
+
+    if position.may_lose:
+        text += (
+            f". The channel has removed {counted(position.may_lose, 'earlier message')} that the consumer is not known"
+            " to have acknowledged, and that may therefore be lost"
+        )
+    return text
+
+
+def _print_reset_hint(address: ClusterAddress, channel: str, durable: DurableInfo, position: ConsumerPosition) -> None:
+    if position.reset_to <= position.next:
+        return
+    command = command_for(address, "durables reset", channel, durable, "--to", str(position.reset_to))
+    warn(
+        f"to repeat less, run `{command}` after moving back. Do so only if the consumer has really processed everything"
+        f" before message {position.reset_to}: it was never reset, recreated or filtered, it gave up on no message,"
+        " and the stream removed none before its delivery"
+    )

@@ -1,0 +1,41 @@
+"""Sends the requests of `move-durable`, which can take long, and which a leader of release 0.15.0 must not run."""
+
+from typing import Final
+
+from server.admin.access.data_requests import DataLink
+from server.admin.terminal.output import counted, warn
+from server.errors import ServerError
+from server.protocol.data_api import Request, Result
+from server.protocol.data_requests import ComparisonProgress
+from server.protocol.error_codes import ErrorCode, RefusedError
+
+OLD_LEADER: Final = (
+    "the channel's leader runs a release before 0.16.0, which cannot mark a durable as moved:"
+    " upgrade all nodes first (`stan-admin manual upgrade`)"
+)
+
+
+async def request_from_new_leader(data: DataLink, request: Request[Result], owner: str | None) -> Result:
+    """Send `request`, and return its result. Raises ServerError, also if the leader runs release 0.15.0.
+
+    The request must set a field that 0.15.0 does not know, even if only to its default. Such a leader then refuses
+    the request, instead of removing the durable or reporting a position that skips messages.
+    """
+    try:
+        return await data.request(request, owner=owner)
+    except RefusedError as error:
+        if error.code in (ErrorCode.UNKNOWN_FIELD, ErrorCode.UNKNOWN_REQUEST):
+            raise ServerError(OLD_LEADER) from error
+        raise
+
+
+async def request_to_end(
+    data: DataLink, request: Request[Result | ComparisonProgress | None], owner: str | None
+) -> Result:
+    """Repeat `request_from_new_leader` until the server has the result, and print the progress meanwhile."""
+    while True:
+        reply = await request_from_new_leader(data, request, owner)
+        if isinstance(reply, ComparisonProgress):
+            warn(f"compared {reply.done:,} of {counted(reply.total, 'message')} with the stream")
+        elif reply is not None:
+            return reply
