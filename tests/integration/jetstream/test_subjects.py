@@ -1,10 +1,13 @@
 """Tests sources and mirrors whose subjects are in a stream that has several."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import Application, configure, jetstream_in, trouble
+from tests.support.clients.jetstream import Application, configure, jetstream_at, jetstream_in, trouble
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import RawNats
 from tests.support.servers.server_process import ServerProcess
 
 
@@ -63,3 +66,58 @@ def test_mirror_is_not_advised_to_use_a_stream_with_other_subjects(tmp_path: Pat
             trouble(app, channel, "set jetstream.prefix")
         advised = [name for name, row in app.statuses().items() if "jetstream.streams" in row["trouble"]]
         assert advised == ["bills"]
+
+
+@pytest.mark.spec("O1303")
+@pytest.mark.asyncio
+@pytest.mark.parametrize("prefix", ["", 'prefix: ""'], ids=["default", "explicit"])
+async def test_no_stream_is_created_on_a_subject_that_core_nats_clients_use(tmp_path: Path, prefix: str) -> None:
+    """Neither a wildcard nor a subscription in another account counts. The server has no public monitoring port."""
+    conf = tmp_path / "stan.conf"
+    options = configure(conf, [], jetstream=f'mirror: ["o.*"]\n{prefix}')
+    accounts = "A { jetstream: enabled, users: [{ user: a, password: a }] }, B { users: [{ user: b, password: b }] }"
+    conf.write_text(f"{conf.read_text()}\naccounts {{ {accounts} }}\nno_auth_user: a")
+    with ServerProcess(options=options) as server:
+        app = Application(server.url)
+        async with (
+            await RawNats.connect(server.url) as core,
+            jetstream_at(server.url.replace("//", "//b:b@")) as other,
+        ):
+            sid = core.subscribe("o.used", lambda _message: None)
+            core.subscribe("o.*", lambda _message: None)
+            other.link.listen_to_reads("o.free", lambda _received: None)
+            await asyncio.gather(core.flush(), other.link.connection.barrier())
+            for channel in ("o.used", "o.free"):
+                await asyncio.to_thread(app.publish, channel, "1")
+            await asyncio.to_thread(app.settled, "o.free", 1)
+
+            if not prefix:
+                await asyncio.to_thread(trouble, app, "o.used", 'subscribes to "o.used", and a stream on that subject')
+                assert (await asyncio.to_thread(app.api, "STREAM.NAMES"))["streams"] == ["o-free"]
+                core.unsubscribe(sid)
+            await asyncio.to_thread(app.settled, "o.used", 1)
+
+
+@pytest.mark.spec("O1304")
+def test_mirror_warns_of_an_interest_stream(tmp_path: Path) -> None:
+    """The stream's own subscription is not mistaken for that of a core NATS client."""
+    with ServerProcess(options=configure(tmp_path / "stan.conf", [], jetstream='mirror: ["a", "b"]')) as server:
+        app = Application(server.url)
+        app.create("a", retention="interest")
+        app.api("STREAM.CREATE.B", name="B", subjects=["b"])
+        for channel in ("a", "b"):
+            app.publish(channel, "1")
+        assert "interest retention" in app.settled("a", 1)["warning"]
+        trouble(app, "b", "name it in jetstream.streams")
+        assert server.log.count("interest retention") == 1
+
+
+def test_lone_node_of_a_jetstream_cluster_is_told_why_its_mirror_waits(tmp_path: Path) -> None:
+    conf, route = tmp_path / "stan.conf", f"{HOST}:{free_port()}"
+    options = configure(conf, [], jetstream='mirror: ["a"]')
+    conf.write_text(
+        f'{conf.read_text()}\nserver_name: one\ncluster {{ listen: "{route}", routes: ["nats://{route}"] }}'
+    )
+    with ServerProcess(options=options) as server:
+        Application(server.url).publish("a", "1")
+        server.wait_for_log("A JetStream cluster needs a second server")

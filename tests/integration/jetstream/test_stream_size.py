@@ -1,0 +1,82 @@
+"""Tests that a stream keeps the messages that its channel's limits keep, as far as JetStream's own limits allow."""
+
+import asyncio
+import os
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from server.protocol.data_api import subject
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in
+from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, RawClient
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
+
+pytestmark = pytest.mark.spec("O1300")
+
+LIMIT = 100 * 1024
+REQUIRED = (
+    "accounts { A { jetstream { max_bytes_required: true }, users: [{ user: a, password: a }] } }\nno_auth_user: a"
+)
+
+
+def mirroring(path: Path, max_bytes: int = LIMIT) -> tuple[str, ...]:
+    return configure(path, [], jetstream='mirror: ["orders"]', streaming=f"store_limits {{ max_bytes: {max_bytes} }}")
+
+
+def publish(app: Application, first: int, last: int) -> Any:
+    """Publish the messages `first` to `last` in hundreds, which the mirror follows, and return the stream."""
+
+    async def send() -> None:
+        async with await RawClient.connect(app.url, "app", timeout_s=TIMEOUT_S) as client:
+            acks = await asyncio.gather(*(client.publish_nowait("orders", bytes(100)) for _ in range(100)))
+        assert not any(ack.error for ack in acks)
+
+    for end in range(first + 99, last + 1, 100):
+        asyncio.run(send())
+        assert not app.settled("orders", end).get("lost")
+    return app.api("STREAM.INFO.orders")
+
+
+def channel_count(app: Application) -> int:
+    request = b'{"channel": "orders"}'
+    (channel,) = app.request(subject(DEFAULT_CLUSTER_ID, "read.channels"), request)["result"]["channels"]
+    return int(channel["last"] + 1 - channel["first"])
+
+
+@pytest.mark.parametrize("accounts", ["", REQUIRED], ids=["default", "max_bytes_required"])
+def test_stream_keeps_a_backlog_that_fits_into_the_channel(tmp_path: Path, accounts: str) -> None:
+    conf = tmp_path / "stan.conf"
+    with jetstream_in(tmp_path, accounts) as nats, ServerProcess(nats_url=nats.url, options=mirroring(conf)) as server:
+        app = Application(nats.url)
+        assert publish(app, 1, 500)["state"]["messages"] == channel_count(app) == 500
+
+        stream = publish(app, 501, 1500)
+        assert 1500 > stream["state"]["messages"] >= channel_count(app)
+        assert stream["config"]["max_bytes"] < 4 * LIMIT
+
+        mirroring(conf, LIMIT // 4)
+        os.kill(server.pid, signal.SIGHUP)
+        wait_until(lambda: channel_count(app) < 300, "the channel's lower limit", timeout_s=TIMEOUT_S)
+        assert not app.settled("orders", 1500).get("warning")
+        stream = app.api("STREAM.INFO.orders")
+        assert stream["state"]["messages"] >= channel_count(app)
+        assert stream["config"]["max_bytes"] < LIMIT
+
+
+def test_mirror_continues_and_warns_while_jetstream_refuses_a_step(tmp_path: Path) -> None:
+    nats = jetstream_in(tmp_path)
+    nats.configuration = nats.configuration.replace("200MB", "110KB")
+    with nats, ServerProcess(nats_url=nats.url, options=mirroring(tmp_path / "stan.conf")) as server:
+        app = Application(nats.url)
+        assert publish(app, 1, 600)["config"]["max_bytes"] == LIMIT
+        assert "max_file_store" in app.settled("orders", 600)["warning"]
+        assert server.log.count("JetStream refuses to raise max_bytes") == 1
+
+        nats.stop()
+        nats.configuration = nats.configuration.replace("110KB", "200MB")
+        nats.start()
+        wait_until(lambda: not app.settled("orders", 600).get("warning"), "the end of the warning", timeout_s=TIMEOUT_S)
+        assert app.api("STREAM.INFO.orders")["config"]["max_bytes"] > LIMIT
