@@ -42,7 +42,7 @@ class SafeCopies:
         self._stream = config["name"]
         self._policy = SyncPolicy.of(self._port.options, self._shared.embedded).for_stream(config)
 
-    def confirm(self, seq: int) -> None:
+    def note_confirmed(self, seq: int) -> None:
         """Record that JetStream has just shown that it has the messages before `seq`."""
         self._first_uncopied = seq
         if self._policy.directory is None:
@@ -101,7 +101,7 @@ class SafeCopies:
             progress.advance(progress.syncing_to, self._port.shell.monotonic_ns(), delay_ns)
             if not is_local and policy is self._policy:
                 self._policy = SyncPolicy(None, policy.interval_ns)
-                self.confirm(self._first_uncopied or 0)
+                self.note_confirmed(self._first_uncopied or 0)
         finally:
             progress.syncing_to = None
         self.sync_soon()

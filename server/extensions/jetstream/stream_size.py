@@ -50,7 +50,7 @@ class Room:
 
 
 @dataclass(frozen=True, slots=True)
-class StreamSize:
+class SizeRule:
     """The size limits that fit one channel. A stream's limit of -1 means that it has none."""
 
     channel_bytes: int

@@ -24,7 +24,7 @@ from server.extensions.jetstream.api import (
 )
 from server.extensions.jetstream.embedded import Embedded
 from server.extensions.jetstream.replicas import Replicas
-from server.extensions.jetstream.stream_size import Chunk, Room, StreamSize
+from server.extensions.jetstream.stream_size import Chunk, Room, SizeRule
 from server.nats import reserved
 from server.protocol.sublist import Sublist
 
@@ -261,14 +261,14 @@ def content_of(info: Info, incoming: Chunk) -> Chunk:
     return Chunk(info["state"]["messages"] + incoming.messages, info["state"]["bytes"] + incoming.size)
 
 
-def room_of(info: Info, size: StreamSize) -> Room:
+def room_of(info: Info, size: SizeRule) -> Room:
     """Return what may be written to a stream before its `max_bytes` must be reviewed."""
     if not _is_managed(info["config"], "max_bytes"):
         return Room()
     return size.room(info["config"]["max_bytes"], content_of(info, Chunk()))
 
 
-def growth_of(info: Info, size: StreamSize, count: int, record_bytes: int) -> int:
+def growth_of(info: Info, size: SizeRule, count: int, record_bytes: int) -> int:
     """Estimate the bytes by which `count` more records enlarge a stream's files. It is 0 if that is unknown."""
     config, state = info["config"], info["state"]
     if (config.get("storage"), config.get("retention"), config.get("compression", "none")) != (
@@ -309,7 +309,7 @@ async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits
 
 
 async def resize(
-    jetstream: JetStream, info: Info, limits: EffectiveLimits, size: StreamSize, incoming: Chunk
+    jetstream: JetStream, info: Info, limits: EffectiveLimits, size: SizeRule, incoming: Chunk
 ) -> tuple[Info, str]:
     """Give a stream that this server created the `max_bytes` that it needs before `incoming` is written.
 

@@ -12,20 +12,26 @@ from tests.support.clients.raw_client import RawClient
 from tests.support.cluster import capabilities
 from tests.support.cluster.disks import ImageDisk, run_directory
 from tests.support.servers.server_process import ServerProcess
-from tests.support.servers.work_queues import BOUNDED, configure, wait_stored
+from tests.support.servers.work_queues import admin, configure, wait_stored
 
 
-@pytest.mark.spec("O1301")
+@pytest.mark.spec("O1301", "O1302")
 @pytest.mark.asyncio
 async def test_released_jobs_are_in_the_stream_after_a_power_failure(tmp_path: Path) -> None:
-    """The stream itself is new, so its metadata and directories must have been fsynced too."""
+    """One durable has moved to the stream, and another acknowledges the jobs in the channel.
+
+    The stream itself is new, so its metadata and directories must have been fsynced too.
+    """
     capabilities.require(capabilities.Capability.IMAGE_DISKS)
-    options = configure(tmp_path / "stan.conf", f"jobs {{ {BOUNDED} }}", 'jetstream { mirror: ["jobs"] }')
+    options = configure(tmp_path / "stan.conf", "jobs { remove_acked: true }", 'jetstream { mirror: ["jobs"] }')
     with (
         closing(ImageDisk(run_directory())) as disk,
         ServerProcess(directory=disk.path / "data", monitoring=True, options=options) as server,
     ):
         async with await RawClient.connect(server.url, "app") as client:
+            async with await RawClient.connect(server.url, "former") as former:
+                await former.subscribe("jobs", durable_name="moved")
+            await admin(server.url, "jetstream", "move-durable", "jobs", "moved", "--yes")
             await client.subscribe("jobs", durable_name="d")
             for first in (1, 11):
                 await publish_numbered(client, "jobs", 10, first=first)

@@ -14,8 +14,6 @@ from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, RawClient
 from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 
-pytestmark = pytest.mark.spec("O1300")
-
 LIMIT = 100 * 1024
 REQUIRED = (
     "accounts { A { jetstream { max_bytes_required: true }, users: [{ user: a, password: a }] } }\nno_auth_user: a"
@@ -46,6 +44,7 @@ def channel_count(app: Application) -> int:
     return int(channel["last"] + 1 - channel["first"])
 
 
+@pytest.mark.spec("O1300")
 @pytest.mark.parametrize("accounts", ["", REQUIRED], ids=["default", "max_bytes_required"])
 def test_stream_keeps_a_backlog_that_fits_into_the_channel(tmp_path: Path, accounts: str) -> None:
     conf = tmp_path / "stan.conf"
@@ -66,6 +65,7 @@ def test_stream_keeps_a_backlog_that_fits_into_the_channel(tmp_path: Path, accou
         assert stream["config"]["max_bytes"] < LIMIT
 
 
+@pytest.mark.spec("O1300")
 def test_mirror_continues_and_warns_while_jetstream_refuses_a_step(tmp_path: Path) -> None:
     nats = jetstream_in(tmp_path)
     nats.configuration = nats.configuration.replace("200MB", "110KB")

@@ -7,12 +7,10 @@ import pytest
 
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.frames import Framer, header_bytes
-from server.extensions.jetstream.stream_size import RECORD_OVERHEAD_BYTES, Chunk, Room, StreamSize
+from server.extensions.jetstream.stream_size import RECORD_OVERHEAD_BYTES, Chunk, Room, SizeRule
 from server.protocol.stan_pb2 import MsgProto
 
-pytestmark = pytest.mark.spec("O1300")
-
-SIZE = StreamSize(channel_bytes=800, overhead=10, count_max=50)
+SIZE = SizeRule(channel_bytes=800, overhead=10, count_max=50)
 
 
 @pytest.mark.parametrize(
@@ -59,7 +57,7 @@ def test_stream_keeps_every_message_that_the_channel_keeps(seed: int) -> None:
     name, store_overhead = "o" * random.choice((1, 60)), random.choice((0, 12))
     subject, limits = f"js.{name}", EffectiveLimits(0, 0, 20_000, 0, 0)
     framer = Framer(b"", name.encode(), 0, 2**20)
-    size = StreamSize.of(limits, name, subject, header_bytes(name, 1), store_overhead)
+    size = SizeRule.of(limits, name, subject, header_bytes(name, 1), store_overhead)
     channel: deque[int] = deque()
     stream: deque[int] = deque()
     limit, room, seq = -1, size.room(-1, Chunk()), 1

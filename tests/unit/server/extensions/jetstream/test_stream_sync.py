@@ -22,8 +22,6 @@ from server.extensions.jetstream.stream_sync import (
 from store.entries.operations import NO_LIMITS
 from store.machine.state import Channel
 
-pytestmark = pytest.mark.spec("O1301")
-
 S = 10**9
 DIRECTORY = Path("streams")
 SYNCED = None if sys.platform == "win32" else DIRECTORY

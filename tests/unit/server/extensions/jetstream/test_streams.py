@@ -7,7 +7,7 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.replicas import Replicas
-from server.extensions.jetstream.stream_size import StreamSize
+from server.extensions.jetstream.stream_size import SizeRule
 from server.extensions.jetstream.streams import Destination, Info, growth_of, limit_changes
 
 LIMITS = EffectiveLimits(0, 10, 1000, 1, 0)
@@ -60,5 +60,5 @@ def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
 )
 def test_backlog_needs_disk_space_only_up_to_the_limits_of_its_stream(changes, growth):
     config = {"storage": "file", "retention": "limits", "max_msgs": -1, "max_bytes": 10_000} | changes
-    size = StreamSize(channel_bytes=400, overhead=50, count_max=20)
+    size = SizeRule(channel_bytes=400, overhead=50, count_max=20)
     assert growth_of({"config": config, "state": {"messages": 5, "bytes": 500}}, size, 10, 100) == growth
