@@ -59,7 +59,10 @@ def crashes(directory, command, call):
 @pytest.mark.parametrize("call", ["fsync", "unlink"])
 def test_interrupted_finish_leaves_a_whole_copy_and_can_be_completed(directory, call):
     for copy, target in crashes(directory, separation.finish, call):
-        assert examine(opened(target if target.exists() else copy, ReadOptions()), QUIET).messages == 2
+        original = target
+        if not target.exists():  # an import refuses a directory that also has this server's data
+            original = shutil.copytree(copy, copy.parent / "original", ignore=shutil.ignore_patterns("stan..data"))
+        assert examine(opened(original, ReadOptions()), QUIET).messages == 2
         assert start(copy) == SERVED
         if not (copy / "clients.dat").exists():
             with pytest.raises(DataError, match="no longer has the original's data"):
