@@ -1,0 +1,72 @@
+"""Tests how the console, `stan-admin` and the metrics show a moved durable, with JetStream and a real browser."""
+
+import asyncio
+import shlex
+
+import pytest
+
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring import browser
+from tests.support.monitoring.browser import Browser
+from tests.support.monitoring.console_page import FACTS, PATH, banner, rows
+from tests.support.monitoring.pages import fetch
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
+
+pytestmark = [pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed"), pytest.mark.asyncio]
+
+CONFIGURATION = """streaming {
+  allow_data_requests: true
+  jetstream { mirror: ["orders"] }
+}"""
+
+
+@pytest.fixture
+def server(tmp_path):
+    (tmp_path / "stan.conf").write_text(CONFIGURATION)
+    with (
+        NatsProcess(options=("-js", "-sd", str(tmp_path))) as nats,
+        ServerProcess(nats_url=nats.url, monitoring=True, options=("-sc", str(tmp_path / "stan.conf"))) as server,
+    ):
+        yield server
+
+
+async def admin(*words):
+    done = await asyncio.to_thread(in_process, *words)
+    assert done.status == 0, done
+    return done.out
+
+
+@pytest.mark.spec("O1297", "O1298")
+async def test_moved_durable_is_a_problem_only_while_its_consumer_is_missing(server):
+    async with Browser() as chromium, await RawClient.connect(server.url, "shop") as client:
+        billing = await client.subscribe("orders", durable_name="billing", auto_ack=False, max_in_flight=1)
+        for _ in range(3):
+            assert (await client.publish("orders", b"order")).error == ""
+        await billing.wait_count(1)
+        await client.close_subscription(billing)
+        move = ("jetstream", "move-durable", "orders", "billing", "--consumer", "invoices")
+        await admin(*move, "--yes", "--server", server.url)
+
+        # A purge removes messages that the durable has not acknowledged.
+        await admin("channels", "purge", "orders", "--to-seq", "2", "--yes", "--server", server.url)
+        page = await chromium.open(server.monitoring_url + PATH)
+        (row,) = await rows(page, "consumers", 1)
+        name, _, _, _, lag, lost, *_, state = row
+        assert (name, lag, lost, state) == ("billing", "0", "0", "moved")
+        assert "billing" not in await admin("status", "--monitor", server.monitoring_url)
+        assert "billing" not in await admin("pending", "--monitor", server.monitoring_url)
+        metrics = (await asyncio.to_thread(fetch, f"{server.monitoring_url}/metrics")).text.splitlines()
+        assert {line.split()[-1] for line in metrics if line.startswith("stan_subscription_")} == {"0"}
+
+        await page.run("consumers.querySelector('tbody button').click()")
+        facts = await page.until(FACTS, lambda found: "State" in found)
+        assert (facts["State"], facts["Moved to"], facts["Lag"]) == ("moved", "orders/invoices", "0")
+
+        await client.nats.request("$JS.API.CONSUMER.DELETE.orders.invoices", b"")
+        await banner(page, ("billing", '"invoices"'))
+        line = await page.run("problems.querySelector('.command button').click(), `${getSelection()}`")
+        await admin(*shlex.split(line)[1:], "--yes")
+        await banner(page)
+        assert page.complaints == []
