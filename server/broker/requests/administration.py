@@ -381,12 +381,10 @@ class Administration:
 
         return [(client, len(client.subscription_ids) - uses[client.client_id]) for client in clients]
 
-    def remove_durable(
-        self, durable: Durable, requester: Requester, done: Done, action: str = "remove_durable"
-    ) -> None:
+    def remove_durable(self, durable: Durable, requester: Requester, done: Done) -> None:
         """Remove an offline durable permanently, as if its client had unsubscribed (B288)."""
         self._subscriptions.work_queues.removing(durable)
-        note = self._note(durable, action, requester, acked=_floor(durable))
+        note = self._note(durable, "remove_durable", requester, acked=_floor(durable))
         self._propose(durable, self._removal_operations(durable, new_token()), done, note)
 
     def mark_durable(self, durable: Durable, mark: MoveMark, requester: Requester, done: Done) -> None:
