@@ -19,6 +19,7 @@ from store.sql.rows import (
     CLOSED_SUBID,
     EXTENSION_SUBID,
     REST_ID,
+    VERSION,
     ChannelRow,
     ascii_text,
     channel_row,
@@ -26,6 +27,7 @@ from store.sql.rows import (
     encode_info,
     encode_offline_group,
     encode_subscription,
+    version_of,
 )
 
 CLIENT_KEY_MAX: Final = 1000
@@ -55,6 +57,8 @@ class RowBatch:
     info_before: bytes
     """The ServerInfo record that the previous batch wrote. This batch is written only if the row still has it."""
     info: bytes
+    version: int = VERSION
+    """The version column of ServerInfo."""
     deleted_channels: dict[int, int] = field(default_factory=dict)
     """The lowest sequence that can have a row, by the ID of each deleted channel."""
     changed_channels: list[tuple[int, ChannelRow]] = field(default_factory=list)
@@ -77,7 +81,7 @@ class RowBatch:
 
     @property
     def has_only_messages(self) -> bool:
-        bare = RowBatch(self.index, self.block_bytes, self.info_before, self.info)
+        bare = RowBatch(self.index, self.block_bytes, self.info_before, self.info, self.version)
         bare.messages, bare.last_timestamps = self.messages, self.last_timestamps
         return self == bare
 
@@ -124,7 +128,7 @@ class Tables:
     def collect(self, state: State, index: int, term: int) -> RowBatch:
         """Move `state.changes` into a new batch. `index` and `term` identify the last applied entry."""
         changes, state.changes = state.changes, Changes()
-        batch = RowBatch(index, changes.block_bytes, self._info_bytes, b"")
+        batch = RowBatch(index, changes.block_bytes, self._info_bytes, b"", version_of(state.used_level))
         self._collect_channels(batch, state, changes)
         self._collect_messages(batch, state, changes)
         self._collect_clients(batch, changes)

@@ -25,7 +25,7 @@ from store.sql.dialect import Row
 from store.sql.load import MessageFigures, StoredRows
 from store.sql.outage import repeat_if_lost
 from store.sql.pending import PendingRow
-from store.sql.rows import VERSION, node_id_of
+from store.sql.rows import VERSION, is_supported, node_id_of
 from store.sql.sessions import activity_markers, detect_original
 from store.sql.source import Driver
 from store.sql.survey import RowSurvey
@@ -136,7 +136,7 @@ def read_info(connection: Connection, place: str) -> StoredInfo | None:
     if not rows:
         return None
     cluster_id, proto, version = rows[0]
-    if version != VERSION:
+    if not is_supported(version):
         raise StoreError(f"sql: unsupported version: {version} (supports [1..{VERSION}])")
     info_bytes = _bytes(proto)
     try:

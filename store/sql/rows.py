@@ -15,6 +15,9 @@ from store.sql import rows_pb2 as pb
 VERSION: Final = 1
 """The version of the SQL schema. It is the only one that the original supports (O562)."""
 
+FIRST_VERSIONED_LEVEL: Final = 7
+"""From this feature level on, the version column of ServerInfo has the level that was used instead of VERSION."""
+
 INT_MAX: Final = (1 << 31) - 1
 BIGINT_MAX: Final = (1 << 63) - 1
 """The largest SQL BIGINT, and thus the highest limit that the maxbytes column of Channels can hold."""
@@ -85,11 +88,20 @@ def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> byt
     return info.SerializeToString()
 
 
+def version_of(used_level: int) -> int:
+    """Return the version column of ServerInfo, which every release checks before it uses the database (O701)."""
+    return used_level if used_level >= FIRST_VERSIONED_LEVEL else VERSION
+
+
+def is_supported(version: object) -> bool:
+    return version in map(version_of, range(FEATURE_LEVEL + 1))
+
+
 def set_node_id(position: pb.Position, node_id: str) -> None:
     """Set the database's owner in `position` to `node_id`, with the used feature level, if any, as a suffix (O701).
 
-    A release below that level then takes the database for another node's, and refuses it. Raising the schema version
-    instead would make the original refuse the database too.
+    A cluster node of a release below that level then takes the database for another node's. A standalone server adopts
+    any stored node ID, so only `version_of` makes it refuse the database.
     """
     position.node_id = node_id + _level_suffix(position.used_level)
 

@@ -24,6 +24,7 @@ from store.sql.sealing import RowCipher
 KEYS_MAX: Final = 1000
 
 REPLACE_INFO: Final = "UPDATE ServerInfo SET proto=%s WHERE uniquerow=1 AND proto=%s"
+_ADVANCE_INFO: Final = "UPDATE ServerInfo SET proto=%s, version=%s WHERE uniquerow=1 AND proto=%s"
 
 MESSAGE_COLUMNS: Final = ("id", "seq", "timestamp", "size", "data")
 
@@ -37,7 +38,10 @@ _AT_ONCE: Final = (
     ' INSERT INTO Messages (id, seq, "timestamp", size, data) SELECT * FROM (VALUES {}) AS added'
     " WHERE EXISTS (SELECT FROM advanced)"
 )
-"""Changes nothing unless the lock and the ServerInfo row are this server's. It locks rows in the order of `write`."""
+"""Changes nothing unless the lock and the ServerInfo row are this server's. It locks rows in the order of `write`.
+
+It leaves the version alone, because data that needs a newer release is never just messages.
+"""
 
 
 class OtherWriterError(StoreError):
@@ -77,7 +81,7 @@ def advance_info(connection: Connection, batch: RowBatch, place: str) -> bool:
     Raises OtherWriterError if another server has changed the row, or LostCommitsError if the database has reverted to
     an older state. `place` names the database in these errors.
     """
-    if connection.execute(REPLACE_INFO, (batch.info, batch.info_before)):
+    if connection.execute(_ADVANCE_INFO, (batch.info, batch.version, batch.info_before)):
         return True
 
     rows = connection.rows("SELECT proto FROM ServerInfo WHERE uniquerow=1")

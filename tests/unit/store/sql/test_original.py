@@ -127,6 +127,7 @@ def test_clients_messages_and_queue_groups_that_the_original_added_to_the_databa
 @pytest.mark.parametrize(
     ("statement", "text"),
     [
+        ("UPDATE ServerInfo SET version=99", r"^sql: unsupported version: 99 "),
         ("UPDATE ServerInfo SET version=2", r"^sql: unsupported version: 2 \(supports \[1\.\.1\]\)$"),
         (
             "UPDATE ServerInfo SET id='other'",
