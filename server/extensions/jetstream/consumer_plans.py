@@ -90,7 +90,7 @@ def is_declarable(config: Config) -> bool:
 Action = Literal["create", "adopt", "replace"]
 
 
-class Choice(NamedTuple):
+class ConsumerChoice(NamedTuple):
     """The name of a durable's consumer, and how the move obtains that consumer."""
 
     name: str
@@ -107,7 +107,7 @@ def choose(
     *,
     wanted: str | None,
     on_conflict: Action | None,
-) -> Choice:
+) -> ConsumerChoice:
     """Choose the consumer for an unmarked durable, given the stream's consumers and the names `taken` by marks.
 
     `wanted` is the name that the operator gave, and `on_conflict` what to do with an existing consumer that is not
@@ -118,7 +118,7 @@ def choose(
     finished = [name for name in own if name not in leftovers and wanted in (None, name)]
     for name in finished:
         if metadata_of(existing[name], POSITION) == position.fingerprint():
-            return Choice(name, on_conflict or "adopt", leftovers)
+            return ConsumerChoice(name, on_conflict or "adopt", leftovers)
 
     candidates = origin.consumer_names() if wanted is None else (wanted,)
     for name in (*finished, *candidates):
@@ -126,9 +126,9 @@ def choose(
             continue
         if name not in existing or name in leftovers:
             if wanted is not None or "%" not in name:  # NATS 2.10 ignores the acks of such a consumer
-                return Choice(name, "create", leftovers)
+                return ConsumerChoice(name, "create", leftovers)
         elif wanted is not None or DurableIdentity.read(existing[name]) in (None, origin):
-            return Choice(name, _resolve_conflict(name, existing[name], origin, on_conflict), leftovers)
+            return ConsumerChoice(name, _resolve_conflict(name, existing[name], origin, on_conflict), leftovers)
     raise ServerError(f"consumer {quote(candidates[-1])} belongs to another durable: pass --consumer with a new name")
 
 

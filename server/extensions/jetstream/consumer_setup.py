@@ -9,7 +9,7 @@ from server.errors import ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream import consumer_plans
 from server.extensions.jetstream.api import JetStream
-from server.extensions.jetstream.consumer_plans import Choice, Config, Consumers, DurableIdentity
+from server.extensions.jetstream.consumer_plans import Config, ConsumerChoice, Consumers, DurableIdentity
 from server.extensions.jetstream.consumers import can_reset, create_consumer, create_declarable
 from server.extensions.jetstream.streams import Info
 from server.extensions.port import BrokerPort
@@ -21,7 +21,7 @@ from store.machine.state import QueueGroup
 class Target(NamedTuple):
     """The consumer that a move has decided on."""
 
-    choice: Choice
+    choice: ConsumerChoice
     stream_config: Info
     subject: str
     """The consumer's filter, or "" for all subjects."""
