@@ -9,7 +9,8 @@ Every payload is unique. A message counts as acknowledged once it is committed, 
 - `edited`: once a source has attached, the server neither changes the stream's limits nor removes its messages.
 - `inactivity`, B471: neither `max_inactivity` nor `remove_acked` deletes a message that is waiting for the mirror.
 - `verify`: the range that `verify` reports as equal is equal.
-- `consumer`: a moved consumer delivers the messages that its durable would have.
+- `consumer`: a moved consumer delivers the messages that its durable would have, also after it was recreated.
+- `backlog`: a durable moves only if the stream has its unacknowledged messages.
 - `unlisted`: the status lists every configured source. `world.py` checks this rule.
 
 The checker excuses only the cases of which the server has no evidence:
@@ -281,11 +282,20 @@ class Checker:
         compared = (one for one in messages if summary.first <= one.seq < summary.next)
         _forbid("verify", "verify missed differences", (one for one in compared if (one.seq, one.data) not in arrived))
 
-    def check_consumer(self, name: str, unacked: list[Message], time: float) -> None:
+    def check_consumer(self, name: str, unacked: list[Message], time: float, *, may_repeat: bool) -> None:
         """Check the consumer that replaces a durable, which had yet to acknowledge `unacked` at `time`."""
         consumer, messages = self.stream.consumers[name], [one for one in self.stream.messages if one.packet.data]
         offered = {one.packet.data for one in messages if one.seq > consumer.passed or one.seq in consumer.unacked}
         due = {one.data for one in self.timeline.messages if one.time >= time} | {one.data for one in unacked}
-        _forbid("consumer", "the consumer gets messages that its durable would not", sorted(offered - due))
+        if not may_repeat:
+            _forbid("consumer", "the consumer gets messages that its durable would not", sorted(offered - due))
         due &= {one.data for one in self.timeline.held()} & {one.packet.data for one in messages}
         _forbid("consumer", "the consumer skips messages that its durable would get", sorted(due - offered))
+
+    def check_backlog(self, unacked: list[Message], removed: list[Stored]) -> None:
+        """Check a durable's successful move. The stream had already lost or removed `removed` when that began."""
+        copies = {one.packet.data for one in self.stream.history if one not in removed}
+        held = {one.data for one in self.timeline.held()}
+        _forbid(
+            "backlog", "the stream lacks messages of a moved durable", {one.data for one in unacked} & held - copies
+        )

@@ -5,9 +5,11 @@ from typing import Any
 from server.admin.jetstream import status
 from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
+from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream import position_channel, streams
+from server.extensions.jetstream.backlog_comparison import Differences
 from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.consumer_plans import DurablePosition
+from server.extensions.jetstream.durable_moves import DurableMove
 from server.extensions.jetstream.mirrors import Mirrors
 from tests.simulation.defects import DEFECTS, Defect
 
@@ -25,6 +27,10 @@ def _skip_mirror(state: Any, channel: Any, *others: Any) -> holds.Hold:
 
 async def _find_nothing(*_arguments: object) -> int:
     return 0
+
+
+async def _find_no_difference(*_arguments: object) -> Differences:
+    return Differences(total=0)
 
 
 DEFECTS |= {
@@ -51,6 +57,12 @@ DEFECTS |= {
         lambda: [(DurablePosition, "starting_at", lambda position, _seq: position)],
         "durable_moves_after_a_purge",
         ("consumer",),
+    ),
+    "move_without_a_comparison": Defect(
+        "a durable moves although the stream lacks its messages",
+        lambda: [(DurableMove, "_compare", _find_no_difference), (DurableMove, "_compare_again", _find_no_difference)],
+        "durable_needs_what_the_stream_has_removed",
+        ("backlog",),
     ),
     "shared_stream": Defect(
         "a mirror writes to a stream whatever its owner",

@@ -89,6 +89,18 @@ def durable_moves_after_a_purge(world: World) -> None:
     world.purge(keep=3)
     world.move_durable()
     assert world.counts["moved durables"]
+    world.publish(3)
+    world.move_durable()
+    assert world.counts["recreated consumers"]
+
+
+@scenario()
+def durable_needs_what_the_stream_has_removed(world: World) -> None:
+    world.create_stream(max_msgs=3)
+    world.leave_durable(ack_share=0.0)
+    world.publish(10)
+    world.move_durable()
+    assert not world.counts["moved durables"]
 
 
 @scenario()

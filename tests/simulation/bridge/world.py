@@ -212,17 +212,29 @@ class World(Simulation):
     # ---- commands whose results are checked
 
     def move_durable(self) -> None:
-        """Replace the oldest offline durable with a consumer."""
-        leader, time = self.owner.leader(), self.time.now
-        for durable in (
-            [one for one in leader.store.state.subscriptions.values() if not one.is_online][:1] if leader else ()
-        ):
-            held = self.checker.timeline.held()
-            unacked = [one for one in held if one.seq > durable.floor and one.seq not in durable.acked]
-            result = self._command("change.jetstream.move", id=durable.subscription_id)
-            if result and not result.get("existed"):
-                self.counts["moved durables"] += 1
-                self.checker.check_consumer(result["consumer"], unacked, time)
+        """Move an offline durable to a consumer. If it has already moved, JetStream first loses that consumer."""
+        leader, time, stream = self.owner.leader(), self.time.now, self.checker.stream
+        offline = [one for one in leader.store.state.subscriptions.values() if not one.is_online] if leader else []
+        if not offline:
+            return
+
+        durable = self.random.choice(offline)
+        if durable.moved is not None:
+            stream.consumers.pop(durable.moved.consumer, None)
+        unacked = [
+            one for one in self.checker.timeline.held() if one.seq > durable.floor and one.seq not in durable.acked
+        ]
+        removed = [one for one in stream.history if one not in stream.messages]
+        result = self._command("change.jetstream.move", id=durable.subscription_id)
+        if not result or result.get("existed"):
+            return
+
+        self.checker.check_consumer(result["consumer"], unacked, time, may_repeat=result.get("recreated", False))
+        if result.get("recreated"):
+            self.counts["recreated consumers"] += 1
+        else:
+            self.counts["moved durables"] += 1
+            self.checker.check_backlog(unacked, removed)
 
     def verify(self) -> None:
         line, time = self.checker.timeline.copy(), self.time.now
