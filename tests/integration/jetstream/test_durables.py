@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.consumer_plans import DurablePosition, start_settings
+from server.extensions.jetstream.consumer_plans import start_settings
 from server.extensions.jetstream.consumers import BATCH_MAX, create_consumer, create_declarable
 from server.extensions.jetstream.streams import nats_version
 from server.nats.dial import Security
@@ -26,12 +27,13 @@ pytestmark = pytest.mark.asyncio
 
 CONFIGURATION = """streaming {
   allow_data_requests: true
-  jetstream { mirror: ["test.>"] }
+  jetstream { mirror: ["test.>"], source: ["shared=shared/shared"] }
   store_limits { max_bytes: 16MB, channels {
     test.queue_group_becomes_a_consumer: {
       max_deliveries: 3, dead_letters: "dead.{channel}", redelivery_backoff: ["20m", "30m", "40m"]
     }
     test.unacked_messages_survive_the_move: { max_deliveries: 1 }
+    test.full_queue_needs_an_option: { remove_acked: true, refuse_when_full: true }
   } }
 }"""
 
@@ -63,7 +65,7 @@ async def scene(servers: tuple[NatsProcess, ServerProcess], request: pytest.Fixt
 
 @pytest.mark.spec("O742", "O744", "O933")
 async def test_plain_durable_becomes_a_consumer(scene: Scene, servers: tuple[NatsProcess, ServerProcess]) -> None:
-    """`move-durable` replaces the durable with a JetStream consumer of only its unacked messages."""
+    """`move-durable` moves the durable to a JetStream consumer of only its unacked messages."""
     await scene.publish(7)
     await scene.use("d", 4, (1, 3), max_in_flight=4)
     plan = await scene.moved("d", "--dry-run")
@@ -83,8 +85,9 @@ async def test_plain_durable_becomes_a_consumer(scene: Scene, servers: tuple[Nat
     assert await scene.moved("d") == expected
     await asyncio.to_thread(servers[1].wait_for_log, f'channel="{scene.channel}" action=move_durable durable="d"')
     assert await scene.drain("d") == [2, 4, 5, 6, 7]
-    assert 'has no durable "d"' in await scene.refusal("d")
-    assert (await scene.request(id=plan["id"]))["result"] == expected | {"next": 8, "existed": True}
+    repeated = expected | {"next": 8, "existed": True}
+    assert await scene.moved("d") == repeated
+    assert (await scene.request(id=plan["id"]))["result"].items() >= repeated.items()
 
 
 @pytest.mark.spec("O743")
@@ -130,24 +133,36 @@ async def test_unacked_messages_survive_the_move(scene: Scene) -> None:
     assert await scene.drain("d") == [1, 3]
 
 
-@pytest.mark.spec("O740")
-async def test_move_with_keep_can_be_repeated_until_the_durable_advances(scene: Scene) -> None:
-    """`move-durable --keep` creates a JetStream consumer and keeps the durable.
-
-    Repeating it reuses that consumer, and is refused if the settings or the durable's position have changed.
-    """
-    await scene.publish(4)
-    await scene.use("d", 4, (1, 3))
+@pytest.mark.spec("O740", "O1288")
+async def test_durable_that_has_advanced_since_its_move_needs_a_decision(scene: Scene) -> None:
+    """A resume clears the mark. The next move adopts the consumer only if the durable's position is unchanged."""
+    await scene.publish(5)
+    await scene.use("d", 5, (1, 3))
     key = (await scene.moved("d", "--dry-run"))["id"]
     first, second = await asyncio.gather(scene.request(id=key, keep=True), scene.request(id=key, keep=True, poll=False))
     assert first["result"]["consumer"] == second["result"]["consumer"] == "d"
-    assert await scene.drain("d") == [2, 4]
-    assert (await scene.moved("d", "--keep"))["existed"]
+    assert await scene.drain("d") == [2, 4, 5]
     assert "its max_ack_pending is not 7" in await scene.refusal("d", "--max-ack-pending", "7")
-    await scene.use("d", 2, (2,))
-    assert "position has changed" in await scene.refusal("d")
-    assert await scene.moved("d", "--consumer", "again") == {"consumer": "again", "stream": scene.stream, "next": 4}
-    assert (await scene.drain("d"), await scene.drain("again")) == ([], [4])
+    await scene.use("d", 3, ())
+    assert (await scene.moved("d"))["existed"]
+
+    await scene.use("d", 3, (2,))
+    assert "does not match the durable's position" in await scene.refusal("d")
+    assert (await scene.moved("d", "--adopt"))["existed"]
+    assert await scene.drain("d") == []
+    await scene.use("d", 2, (4,))
+    assert await scene.moved("d", "--replace") == {"consumer": "d", "stream": scene.stream, "next": 5}
+    assert await scene.drain("d") == [5]
+
+
+@pytest.mark.spec("O1288")
+async def test_name_in_a_mark_stays_taken_while_its_consumer_is_missing(scene: Scene) -> None:
+    await scene.publish(1)
+    for durable in ("d", "other"):
+        await scene.use(durable, 1, ())
+    await scene.moved("d")
+    await scene.api("CONSUMER.DELETE", "d")
+    assert "belongs to another durable" in await scene.refusal("other", "--consumer", "d", "--replace")
 
 
 @pytest.mark.spec("O741", "O744")
@@ -178,7 +193,7 @@ async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
         await client.close()
     assert (planned.status, done.status) == (1, 1)
     released, *moved, online = json.loads(done.out)
-    assert "does not record a durable" in released["error"]
+    assert "exists, but does not match" in released["error"]
     assert "is online" in online["error"]
     names = [one["consumer"] for one in moved]
     assert names == [one["consumer"] for one in json.loads(planned.out)[1:-1]]
@@ -187,12 +202,12 @@ async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
         assert await scene.drain(name) == [1, 3]
     assert (await scene.api("CONSUMER.INFO", "released"))["created"] == foreign["created"]
     await scene.api("CONSUMER.DELETE", "released")
-    assert (await scene.move("--all", "--yes")).out.endswith("moved 2 of 2 durables\n")
+    assert (await scene.move("--all", "--yes")).out.endswith("moved 8 of 8 durables\n")
 
 
-@pytest.mark.spec("O742")
+@pytest.mark.spec("O742", "O1287")
 @pytest.mark.parametrize("kind", ["pull", "push"])
-async def test_move_skips_messages_that_the_stream_has_lost(scene: Scene, kind: str) -> None:
+async def test_move_skips_lost_messages_only_on_request(scene: Scene, kind: str) -> None:
     """`move-durable` counts the unacked messages that the stream lacks, and the consumer gets the rest."""
     last = 2 * BATCH_MAX + 100
     await scene.publish(last)
@@ -204,12 +219,121 @@ async def test_move_skips_messages_that_the_stream_has_lost(scene: Scene, kind: 
     config = (await scene.api("STREAM.INFO"))["config"]
     await scene.api("STREAM.UPDATE", **config | {"consumer_limits": {"max_ack_pending": 300}})
     words = ("--deliver-subject", "push.removed") if kind == "push" else ()
-    assert "exceeds system limit" in await scene.refusal("d", *words)
+    assert "lacks 3 messages" in await scene.refusal("d", *words)
+    assert "exceeds system limit" in await scene.refusal("d", "--accept-loss", *words)
     assert await scene.consumers() == []
-    moved = await scene.moved("d", "--max-ack-pending", "5", *words)
-    assert (moved["next"], moved["missing"]) == (20, 3)
+    moved = await scene.moved("d", "--max-ack-pending", "5", "--accept-loss", *words)
+    assert (moved["next"], moved["given_up"]) == (20, 3)
     assert await scene.drain("d") == [20, 700, last - 5]
-    assert "the durable was kept" in (await scene.move("d", "--yes")).out
+
+
+@pytest.mark.spec("O1287")
+async def test_pending_message_among_many_lost_ones_fails_the_move(scene: Scene) -> None:
+    """The mirror lists only its latest ranges of losses, which do not include that message."""
+    await scene.publish(50)
+    await scene.use("d", 50, set(range(1, 51)) - {3})
+    await scene.use("done", 50, set(range(1, 51)) - {2})
+    for seq in range(3, 43, 2):
+        await scene.api("STREAM.MSG.DELETE", seq=seq)
+    assert "lacks message 3," in await scene.refusal("d")
+    assert await scene.consumers() == []
+    await scene.moved("done")
+    assert await scene.drain("done") == [2]
+
+
+async def create_stream(scene: Scene, **settings: object) -> None:
+    """Create the stream before the mirror does, as an operator would."""
+    await scene.api("STREAM.CREATE", name=scene.stream, subjects=[scene.channel], **settings)
+
+
+@pytest.mark.spec("O1287")
+async def test_interest_stream_suits_only_durables_whose_backlog_it_has(scene: Scene) -> None:
+    """The comparison's own consumer must not remove a message that another consumer needs."""
+    await create_stream(scene, retention="interest")
+    await scene.publish(2)
+    for durable in ("first", "second", "late"):
+        await scene.use(durable, 2, (1, 2))
+    await scene.moved("first")
+    await scene.publish(4)
+    await scene.wait_for_stream(6)
+    await scene.moved("second", "--dry-run")
+    await scene.moved("second")
+    assert [await scene.drain(name) for name in ("first", "second")] == [[3, 4, 5, 6]] * 2
+
+    async with asyncio.timeout(DEADLINE_S):
+        while (await scene.api("STREAM.INFO"))["state"]["messages"]:
+            await asyncio.sleep(0.02)
+    assert "lacks 4 messages" in await scene.refusal("late")
+
+
+@pytest.mark.spec("O1290")
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        pytest.param({"retention": "workqueue"}, '"workqueue"', id="workqueue"),
+        pytest.param({"consumer_limits": {"inactive_threshold": 60 * S}}, "inactive_threshold", id="expiry"),
+    ],
+)
+async def test_unsuitable_stream_is_refused(scene: Scene, settings: dict[str, object], text: str) -> None:
+    await create_stream(scene, **settings)
+    await scene.publish(1)
+    await scene.use("d", 1, (1,))
+    for words in (("--dry-run",), ()):
+        assert text in await scene.refusal("d", *words)
+    assert await scene.consumers() == []
+
+
+@pytest.mark.spec("O1290")
+async def test_full_queue_needs_an_option(scene: Scene) -> None:
+    await scene.publish(1)
+    await scene.use("d", 1, ())
+    assert "--accept-drops" in await scene.refusal("d", "--dry-run")
+    await scene.moved("d", "--keep", "--dry-run")
+    await scene.moved("d", "--accept-drops")
+    assert (await scene.moved("d"))["existed"]
+
+
+@pytest.mark.spec("O1289")
+@pytest.mark.parametrize("group", ["", "g"], ids=["plain", "queue"])
+async def test_missing_consumer_is_recreated_whatever_the_channel_has_removed(scene: Scene, group: str) -> None:
+    """A power failure can lose the consumer, because JetStream does not fsync it."""
+    await scene.publish(6)
+    await scene.use("d", 6, (1, 4), queue_group=group)
+    name = (await scene.moved("d"))["consumer"]
+    await scene.api("CONSUMER.DELETE", name)
+    await scene.purge(2)
+    assert (await scene.moved("d"))["recreated"]
+    assert await scene.drain(name) == [2, 3, 5, 6]
+
+    await scene.api("STREAM.PURGE", seq=4)
+    assert (await scene.moved("d"))["existed"]
+    await scene.api("CONSUMER.DELETE", name)
+    assert "now begins at 4, after its start at 2" in await scene.refusal("d")
+    assert (await scene.moved("d", "--accept-loss"))["given_up"] == 2
+    assert await scene.drain(name) == [5, 6]
+
+
+@pytest.mark.spec("O748", "O1289")
+async def test_consumer_behind_a_source_skips_nothing_where_sequences_are_uncertain(scene: Scene) -> None:
+    """The source first skips messages of another subject, and its stream is later recreated."""
+    scene.channel = "shared"
+
+    async def fill(*subjects: str) -> None:
+        await scene.api("STREAM.CREATE", name="shared", subjects=["shared", "other"])
+        for subject in subjects:
+            await scene.nats.request(subject, b"payload", timeout_s=DEADLINE_S)
+
+    await fill("shared", "shared", "other", "other", "shared", "other", "shared")
+    await scene.use("d", 4, (1, 4))
+    assert "are not exactly" in await scene.refusal("d")
+    await scene.moved("d", "--accept-loss")
+    assert await scene.drain("d") == [2, 5, 7]
+
+    await scene.api("STREAM.DELETE")
+    await fill("shared", "shared", "shared")
+    await scene.use("witness", 7, ())  # the source has copied the new stream
+    assert (await scene.moved("d"))["recreated"]
+    assert await scene.drain("d") == [1, 2, 3]
 
 
 @pytest.mark.spec("O742")
@@ -237,20 +361,15 @@ async def test_consumer_skips_messages_purged_from_the_channel(scene: Scene, gro
     """
     await scene.publish(7)
     await scene.use("d", 7, (3, 5), queue_group=group)
-    for name in ("idle", "used"):
-        await scene.moved("d", "--keep", "--consumer", name)
-    await scene.drain("used")
     await scene.purge(2)
-    assert "the channel has removed" in await scene.refusal("d", "--consumer", "idle")
-    assert (await scene.moved("d", "--keep", "--consumer", "used"))["existed"]
     plan = await scene.moved("d", "--consumer", "new", "--dry-run")
     assert (plan["next"], plan["pending"], plan["unacked"], plan["unsent"]) == (4, 3, 3, 0)
     await scene.moved("d", "--consumer", "new")
     assert await scene.drain("new") == [4, 6, 7]
 
 
-@pytest.mark.spec("O744")
-async def test_durable_is_kept_if_the_stream_has_only_a_placeholder_for_its_message(scene: Scene) -> None:
+@pytest.mark.spec("O1287")
+async def test_move_fails_if_the_stream_has_only_a_placeholder_for_a_message(scene: Scene) -> None:
     await scene.publish(1)
     await scene.api("STREAM.UPDATE", **(await scene.api("STREAM.INFO"))["config"] | {"max_msg_size": 300})
     # The status request makes the mirror check its stream.
@@ -260,11 +379,9 @@ async def test_durable_is_kept_if_the_stream_has_only_a_placeholder_for_its_mess
         await client.close()
     await scene.wait_for_stream(3)
     await scene.use("d", 3, (1,))
-    assert (await scene.moved("d"))["missing"] == 1
-    assert "and keeps the durable" in (await scene.move("d", "--dry-run")).out
+    assert "lacks message 2," in await scene.refusal("d")
     await scene.use("d", 2, (2,))
     assert await scene.moved("d", "--consumer", "again") == {"consumer": "again", "stream": scene.stream, "next": 3}
-    assert 'has no durable "d"' in await scene.refusal("d")
 
 
 class CrashError(Exception):
@@ -346,7 +463,7 @@ async def test_application_may_declare_its_consumer(scene: Scene, acked: int) ->
     await scene.publish(4)
     await skip_without_reset(scene)
     await scene.use("d", 4, range(1, acked + 1))
-    notes = [(await scene.move("d", option)).err for option in ("--dry-run", "--keep", "--keep")]
+    notes = [(await scene.move("d", option)).err for option in ("--dry-run", "--yes", "--yes")]
     assert await scene.moved("d") == {"consumer": "d", "stream": scene.stream, "next": acked + 1, "existed": True}
     await declare(scene)
     assert await scene.drain("d") == list(range(acked + 1, 5))
@@ -354,12 +471,10 @@ async def test_application_may_declare_its_consumer(scene: Scene, acked: int) ->
 
 
 @pytest.mark.spec("O747")
-@pytest.mark.parametrize("reason", ["acks", "push", "missing"])
+@pytest.mark.parametrize("reason", ["acks", "push"])
 async def test_move_says_when_the_application_must_bind(scene: Scene, reason: str) -> None:
     await scene.publish(4)
     await scene.use("d", 4, (1, 3) if reason == "acks" else (1,))
-    if reason == "missing":
-        await scene.api("STREAM.PURGE", seq=3)
     words = ("--deliver-subject", "bound.{consumer}") if reason == "push" else ()
     for option in ("--dry-run", "--yes"):
         assert "must bind" in (await scene.move("--all", option, *words)).err
@@ -382,14 +497,11 @@ async def test_interrupted_reset_repeats_no_message(scene: Scene, is_declared: b
         with suppress(CrashError):
             assert await create_declarable(Crashing(scene.jetstream.link, count), scene.stream, config)
             break
-        if not is_declared:
-            await scene.moved("d", "--keep")
+        if is_declared:
+            await declare(scene)
+        await scene.moved("d")
         await declare(scene)
-        if (await scene.api("CONSUMER.INFO", "d")).get("paused"):
-            assert is_declared
-            assert "has delivered nothing: delete it" in await scene.refusal("d")
-        else:
-            assert await scene.drain("d") == [3, 4]
+        assert await scene.drain("d") == [3, 4]
     assert count > 4
 
 
