@@ -286,8 +286,8 @@ async def upgrade_bridge(nodes: ThreeNodes, former: Release, load: BridgeLoad) -
             assert done.status == 0, done
 
     last, (first, second) = nodes.wait_leader(), nodes.followers()
-    await assert_move_refused(nodes, "upgrade all nodes first")
-    await assert_move_refused(nodes, "upgrade all nodes first", "--back")
+    for options in ((), ("--dry-run",), ("--back",)):
+        await assert_move_refused(nodes, "upgrade all nodes first", *options)
     await asyncio.to_thread(start, nodes, first, OURS)
     await lead(first)
     await assert_move_refused(nodes, "feature level 7 is not in effect")

@@ -6,7 +6,7 @@ from server.admin.access.data_requests import DataLink
 from server.admin.terminal.output import counted, warn
 from server.errors import ServerError
 from server.protocol.data_api import Request, Result
-from server.protocol.data_requests import ComparisonProgress
+from server.protocol.data_requests import ComparisonProgress, ConsumerInfo, ConsumerPosition
 from server.protocol.error_codes import ErrorCode, RefusedError
 
 OLD_LEADER: Final = (
@@ -15,18 +15,32 @@ OLD_LEADER: Final = (
 )
 
 
+async def require_new_leader(data: DataLink, channel: str) -> None:
+    """Raise ServerError if the channel's leader runs release 0.15.0, before it can give advice that no longer applies.
+
+    NATS permissions may deny this lookup, and the leader may change, so `request_from_new_leader` checks again.
+    """
+    info = await data.channel_info(channel)
+    if info is not None and info.clients is None:
+        raise ServerError(OLD_LEADER)
+
+
 async def request_from_new_leader(data: DataLink, request: Request[Result], owner: str | None) -> Result:
     """Send `request`, and return its result. Raises ServerError, also if the leader runs release 0.15.0.
 
-    The request must set a field that 0.15.0 does not know, even if only to its default. Such a leader then refuses
-    the request, instead of removing the durable or reporting a position that skips messages.
+    A change must set a field that 0.15.0 does not know, even if only to its default, so that such a leader refuses it
+    instead of removing the durable. It ignores those fields in a preview, but its reply then lacks `marks`.
     """
     try:
-        return await data.request(request, owner=owner)
+        reply = await data.request(request, owner=owner)
     except RefusedError as error:
         if error.code in (ErrorCode.UNKNOWN_FIELD, ErrorCode.UNKNOWN_REQUEST):
             raise ServerError(OLD_LEADER) from error
         raise
+
+    if isinstance(reply, ConsumerInfo | ConsumerPosition) and not reply.marks:
+        raise ServerError(OLD_LEADER)
+    return reply
 
 
 async def request_to_end(
