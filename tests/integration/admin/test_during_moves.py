@@ -44,8 +44,8 @@ CHANGED = {
     "rm": (3, {"second": 3}),
     "rm-several": (3, {}),
     "skip": (3, {"first": 2, "second": 3}),
-    "move-durable": (3, {"second": 3}),
-    "move-all": (3, {}),
+    "move-durable": (3, {"first": "moved", "second": 3}),
+    "move-all": (3, {"first": "moved", "second": "moved"}),
     "delete": None,
     "purge": (0, {"first": 0, "second": 0}),
 }
@@ -120,7 +120,8 @@ class Channel:
         if info is None:
             return None
         page = asyncio.run(self.request(ReadAllDurables(channel=self.name)))
-        return info.messages, {one.durable: min(one.unacked + one.unsent, info.messages) for one in page.durables}
+        backlogs = {one.durable: min(one.unacked + one.unsent, info.messages) for one in page.durables}
+        return info.messages, backlogs | {one.durable: "moved" for one in page.durables if one.moved_consumer}
 
     def run(self, command, *options):
         words = COMMANDS[command].format(channel=self.name, id=self.ids["first"]).split()
