@@ -94,7 +94,7 @@ def version_of(used_level: int) -> int:
 
 
 def is_supported(version: object) -> bool:
-    return version in map(version_of, range(FEATURE_LEVEL + 1))
+    return version in {version_of(level) for level in range(FEATURE_LEVEL + 1)}
 
 
 def set_node_id(position: pb.Position, node_id: str) -> None:
