@@ -18,8 +18,8 @@ from server.extensions.port import BrokerPort
 from store.entries.ranges import Ranges
 from store.machine.state import Channel
 
-READ_MAX: Final = 256
-READ_MAX_BYTES: Final = 256 * 1024
+READ_MAX: Final = 64
+READ_MAX_BYTES: Final = 64 * 1024
 """The maximum size of the messages that are read and compared without yielding to the event loop."""
 
 Report = Callable[[int, int], None]
