@@ -271,12 +271,9 @@ async def test_archive_script_receives_the_jobs_that_acks_remove(tmp_path: Path)
         assert archived(target / "jobs") == numbered(40)
 
 
-@pytest.mark.spec("B470", "B471")
-async def test_work_queue_fills_up_after_its_last_durable_moves_to_jetstream(tmp_path: Path) -> None:
-    """A work queue removes a job only when a durable subscription has acknowledged it.
-
-    Once `move-durable` has replaced the only durable with a JetStream consumer, nothing removes jobs from the channel.
-    """
+@pytest.mark.spec("B471", "O1282")
+async def test_work_queue_accepts_jobs_after_its_last_durable_moves_to_jetstream(tmp_path: Path) -> None:
+    """The moved durable has finished the jobs that the stream has, so new jobs displace them."""
     with served(tmp_path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", more='jetstream { mirror: ["jobs"] }') as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -284,12 +281,19 @@ async def test_work_queue_fills_up_after_its_last_durable_moves_to_jetstream(tmp
             await publish_numbered(client, "jobs", 3)
             await worker.wait_count(3)
             worker.ack(1)
-            await wait_stored(server, "jobs", 2, last=3)
             assert (await client.close_subscription(worker)).error == ""
-            await admin(server.url, "jetstream", "move-durable", "jobs", "d", "--yes")
-            await publish_numbered(client, "jobs", 1, first=4)
-            assert await pull(client.nats, "jobs.d", b"4") == numbered(4)[1:]
-            assert (await client.publish("jobs", b"5")).error == FULL
+            await admin(server.url, "jetstream", "move-durable", "jobs", "d", "--accept-drops", "--yes")
+
+            # The queue is full. It has room as soon as the mirror has recorded JetStream's confirmations.
+            async with asyncio.timeout(30):
+                for job in (b"4", b"5"):
+                    while error := (await client.publish("jobs", job)).error:
+                        assert error == FULL
+                        await asyncio.sleep(0.05)
+                    if job == b"4":  # the stream has the channel's limit, so job 5 displaces job 2 there too
+                        assert await pull(client.nats, "jobs.d", b"4") == numbered(4)[1:]
+            assert await pull(client.nats, "jobs.d", b"5") == numbered(5)[4:]
+            await wait_stored(server, "jobs", 3, last=5)
 
 
 @pytest.mark.spec("B475")
