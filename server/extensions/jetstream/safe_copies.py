@@ -8,7 +8,8 @@ import logging
 from typing import Any
 
 from server.errors import os_reason
-from server.extensions.jetstream.binding import Binding
+from server.extensions.jetstream.binding import Binding, binding_of
+from server.extensions.jetstream.position import position_in
 from server.extensions.jetstream.runner import Shared
 from server.extensions.jetstream.status import count_of
 from server.extensions.jetstream.stream_sync import PAUSE_S, StreamFiles, SyncPolicy, SyncProgress, is_urgent
@@ -105,6 +106,25 @@ class SafeCopies:
         finally:
             progress.syncing_to = None
         self.sync_soon()
+
+
+def surplus_behind_source(channel: Channel, mark: MoveMark) -> int:
+    """Return by how many messages a channel has outgrown its source's position since the move. Pure.
+
+    The stream lacks that many: it was recreated or has lost its end, or clients have published to the channel.
+    """
+    passed = position_in(channel.extension_state, mark.stream).passed
+    return max(channel.last_seq + mark.offset - passed, 0)
+
+
+def safe_behind_source(channel: Channel, mark: MoveMark) -> int:
+    """Return the sequence up to which the stream of the channel's source has a moved durable's jobs, or 0. Pure."""
+    if surplus_behind_source(channel, mark):  # nothing records which jobs those are
+        return 0
+    binding = binding_of(channel)
+    if binding is None or binding.stream != mark.stream:
+        return channel.last_seq
+    return before_losses(channel.last_seq, binding, mark, channel.first_seq)  # those of the former mirror
 
 
 def before_losses(last: int, binding: Binding, mark: MoveMark, first_stored: int) -> int:

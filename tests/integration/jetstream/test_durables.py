@@ -27,7 +27,7 @@ pytestmark = pytest.mark.asyncio
 
 CONFIGURATION = """streaming {
   allow_data_requests: true
-  jetstream { mirror: ["test.>"], source: ["shared=shared/shared"] }
+  jetstream { mirror: ["test.>"], source: ["shared=shared/shared", "copy=test-copied"] }
   store_limits { max_bytes: 16MB, channels {
     test.queue_group_becomes_a_consumer: {
       max_deliveries: 3, dead_letters: "dead.{channel}", redelivery_backoff: ["20m", "30m", "40m"]
@@ -332,8 +332,22 @@ async def test_consumer_behind_a_source_skips_nothing_where_sequences_are_uncert
     await scene.api("STREAM.DELETE")
     await fill("shared", "shared", "shared")
     await scene.use("witness", 7, ())  # the source has copied the new stream
-    assert (await scene.moved("d"))["recreated"]
+    assert "was recreated" in await scene.refusal("d")
+    assert (await scene.moved("d", "--accept-loss"))["recreated"]
     assert await scene.drain("d") == [1, 2, 3]
+
+
+@pytest.mark.spec("O1288")
+async def test_source_respects_the_marks_of_the_channel_that_its_stream_mirrors(scene: Scene) -> None:
+    scene.channel = "test.copied"
+    await scene.publish(2)
+    await scene.use("d", 2, ())
+    await scene.moved("d")
+    await scene.api("CONSUMER.DELETE", "d")
+
+    scene.channel = "copy"
+    await scene.use("d", 2, (1, 2))
+    assert "belongs to another durable" in await scene.refusal("d", "--consumer", "d")
 
 
 @pytest.mark.spec("O742")
