@@ -10,7 +10,7 @@ A *mirror* copies a channel to a JetStream stream, and a *source* copies a strea
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from server.broker import removal_notes
 from server.broker.ingest.batches import Batches, Creation
@@ -51,6 +51,16 @@ class Uncopied(NamedTuple):
     """
 
 
+class ConsumerProblem(NamedTuple):
+    """What is wrong with the JetStream consumer of a moved durable."""
+
+    kind: Literal["consumer_missing", "consumer_cut_off", "consumer_unchecked"]
+    text: str
+
+
+CONSUMER_UNCHECKED: Final = ConsumerProblem("consumer_unchecked", "its consumer has not been checked yet")
+
+
 class ChannelBridge:
     """An extension that copies channels elsewhere. This base class copies nothing; the JetStream bridge extends it."""
 
@@ -64,9 +74,9 @@ class ChannelBridge:
         """Return the sequence up to which the stream of a moved durable has the channel's messages safely, or 0."""
         return 0
 
-    def consumer_problem(self, _durable_id: int, /) -> str:
-        """Return what is wrong with the consumer of a moved durable, or "" if it was checked and exists."""
-        return "the channel has no mirror or source"
+    def consumer_problem(self, _durable_id: int, /) -> ConsumerProblem | None:
+        """Return what is wrong with the consumer of a moved durable, or None if it was checked and exists."""
+        return ConsumerProblem("consumer_cut_off", "the channel has no mirror or source")
 
     def is_behind(self, _channel: Channel, /) -> bool:
         """Return whether the channel's mirror may be lagging, which delays deletion for `max_inactivity` (O727)."""

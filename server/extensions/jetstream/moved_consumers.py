@@ -5,11 +5,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from server.broker.channels import CONSUMER_UNCHECKED, ConsumerProblem
 from server.config.units import quote
 from server.extensions.jetstream.api import RETRY_DELAYS_S, STREAM_NOT_FOUND, JetStream, JetStreamError
 from server.extensions.jetstream.consumer_plans import is_finished
 from server.extensions.jetstream.consumers import list_consumers
-from server.extensions.jetstream.status import CONSUMER_MISSING, CONSUMER_UNCHECKED, NO_MIRROR_OR_SOURCE
 from server.extensions.port import BrokerPort
 from store.entries.operations import MarkDurable, MoveMark
 from store.machine.state import Channel
@@ -42,8 +42,8 @@ class MovedConsumers:
         self._port = port
         self._jetstream = jetstream
         self._stream_of = stream_of
-        self._checked: dict[int, str] = {}
-        """What the last check has found for each moved durable: a problem, or ""."""
+        self._checked: dict[int, ConsumerProblem | None] = {}
+        """What the last check has found for each moved durable: a problem, or None."""
         self._found: set[int] = set()
         """The durables whose consumers a move has seen, and that no check has examined since."""
 
@@ -62,16 +62,18 @@ class MovedConsumers:
         """Record that a move has just seen the durable's consumer."""
         self._found.add(durable_id)
 
-    def problem(self, durable_id: int) -> str:
-        """Return what is wrong with a moved durable's consumer, or "" if it existed at the last check."""
+    def problem(self, durable_id: int) -> ConsumerProblem | None:
+        """Return what is wrong with a moved durable's consumer, or None if it existed at the last check."""
         state = self._port.state
         durable = state.groups.get(durable_id) or state.subscriptions.get(durable_id)
         if durable is None or durable.moved is None:
-            return ""
+            return None
         stream = durable.moved.stream
         if self._stream_of(state.channels_by_id[durable.channel_id]) != stream:
-            return f"{NO_MIRROR_OR_SOURCE} for stream {quote(stream)}"
-        return "" if durable_id in self._found else self._checked.get(durable_id, CONSUMER_UNCHECKED)
+            return ConsumerProblem(
+                "consumer_cut_off", f"the channel has no mirror or source for stream {quote(stream)}"
+            )
+        return None if durable_id in self._found else self._checked.get(durable_id, CONSUMER_UNCHECKED)
 
     async def _check(self) -> bool:
         """List the consumers of each stream that a mark names. Return whether JetStream has answered every request."""
@@ -87,17 +89,18 @@ class MovedConsumers:
         is_answered = True
         for stream, names in by_stream.items():
             # A move that finds its consumer during the request adds the durable again, which overrides the reply.
-            self._checked |= dict.fromkeys(self._found.intersection(names), "")
+            self._checked |= dict.fromkeys(self._found.intersection(names))
             self._found.difference_update(names)
             try:
                 existing = await self._finished_consumers(stream)
             except JetStreamError as error:
-                self._checked |= dict.fromkeys(names, f"its consumer cannot be checked ({error})")
+                unchecked = ConsumerProblem("consumer_unchecked", f"its consumer cannot be checked ({error})")
+                self._checked |= dict.fromkeys(names, unchecked)
                 is_answered = False
             else:
                 for key, name in names.items():
-                    missing = f"its consumer {quote(name)} of stream {quote(stream)} {CONSUMER_MISSING}"
-                    self._checked[key] = "" if name in existing else missing
+                    missing = f"its consumer {quote(name)} of stream {quote(stream)} is missing"
+                    self._checked[key] = None if name in existing else ConsumerProblem("consumer_missing", missing)
         return is_answered
 
     async def _finished_consumers(self, stream: str) -> set[str]:

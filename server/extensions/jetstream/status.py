@@ -16,15 +16,6 @@ NOT_ATTACHED: Final = "the source has not attached to the stream yet"
 STARTING: Final = (NOT_CHECKED, NOT_ATTACHED)
 """The status texts of a mirror and of a source that are still starting. They do not indicate a failure."""
 
-CONSUMER_UNCHECKED: Final = "its consumer has not been checked yet"
-
-CONSUMER_MISSING: Final = "is missing"
-NO_MIRROR_OR_SOURCE: Final = "the channel has no mirror or source"
-"""A problem of a moved durable's consumer ends with the first of these texts, or begins with the second.
-
-Any other text means that the consumer could not be checked.
-"""
-
 
 @dataclass(frozen=True, slots=True)
 class Losses:

@@ -10,12 +10,12 @@ from itertools import chain
 from operator import attrgetter
 from typing import Final
 
+from server.broker.channels import CONSUMER_UNCHECKED
 from server.broker.queue_mark import QueueMark
 from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import holds, mark_of
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits
-from server.extensions.jetstream.status import CONSUMER_UNCHECKED
 from server.monitoring.consumers import (
     NAME_MAX,
     Record,
@@ -35,7 +35,7 @@ from store.machine.state import Channel, QueueGroup, State, Subscription
 
 from .activity import SPAN_NS
 from .facts import WaitingMessages
-from .moved_durables import finding_kind, hold_reason, waits_for_mirror
+from .moved_durables import hold_reason, waits_for_mirror
 from .problems import SAME_KIND_MAX
 from .stuck_search import StuckSearch
 
@@ -206,8 +206,8 @@ class BacklogSearch:
         self._cost_us += FINDING_US
         channels = self._source.registry_of(channel.name)
         problem = CONSUMER_UNCHECKED if channels is None else channels.bridge.consumer_problem(id_of(durable))
-        if problem:
-            finding = WaitingMessages(finding_kind(problem), channel.name, 0, oldest, reason=problem)
+        if problem is not None:
+            finding = WaitingMessages(problem.kind, channel.name, 0, oldest, reason=problem.text)
             self._found(self._with_consumer(finding, durable))
 
     def _note_processed(self, channel: Channel, floor: int) -> None:

@@ -1,17 +1,9 @@
-"""Classifies the problems of durables that have moved to JetStream (O1298). Pure."""
+"""Explains why a durable that has moved to JetStream holds jobs (O1298). Pure."""
 
 from server.broker.channels import Channels
 from server.broker.retention.holds import Hold
-from server.extensions.jetstream.status import CONSUMER_MISSING, NO_MIRROR_OR_SOURCE
 from store.entries.operations import MoveMark
 from store.machine.state import Channel
-
-
-def finding_kind(problem: str) -> str:
-    """Return the kind of finding for a result of `ChannelBridge.consumer_problem`."""
-    if problem.startswith(NO_MIRROR_OR_SOURCE):
-        return "consumer_cut_off"
-    return "consumer_missing" if problem.endswith(CONSUMER_MISSING) else "consumer_unchecked"
 
 
 def waits_for_mirror(hold: Hold, channel: Channel, channels: Channels | None) -> bool:

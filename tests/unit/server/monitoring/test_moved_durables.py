@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.broker.channels import ChannelBridge, Uncopied
+from server.broker.channels import CONSUMER_UNCHECKED, ChannelBridge, ConsumerProblem, Uncopied
 from server.broker.requests.administration import Administration
 from server.config.model import StoreLimits
 from server.monitoring.console.details import DETAILS
@@ -27,7 +27,7 @@ both_kinds = pytest.mark.parametrize("group", ["", "g"])
 class Bridge(ChannelBridge):
     """A mirror that has synced the messages up to `synced_to`, and has lost the one after `intact_to`."""
 
-    def __init__(self, *, problem="", stream="S", synced_to=None, intact_to=None):
+    def __init__(self, *, problem=None, stream="S", synced_to=None, intact_to=None):
         self.problem = problem
         self.stream = stream
         self.synced_to = synced_to
@@ -101,7 +101,8 @@ def test_moved_durable_has_no_backlog_and_loses_nothing(group, published):
 @both_kinds
 def test_missing_consumer_is_an_error_with_the_command_that_recreates_it(group):
     with leading(limits=SMALL, hb_interval_ns=NEVER_NS) as leader:
-        _, watcher = watch_moved_durable(leader, SMALL, Bridge(problem='its consumer "C" is missing'), group)
+        missing = ConsumerProblem("consumer_missing", 'its consumer "C" is missing')
+        _, watcher = watch_moved_durable(leader, SMALL, Bridge(problem=missing), group)
         (problem,) = watcher.problems()
         assert (problem.kind, problem.severity) == ("consumer_missing", "error")
         assert problem.text == 'it has moved to JetStream, but its consumer "C" is missing'
@@ -113,7 +114,7 @@ def test_missing_consumer_is_an_error_with_the_command_that_recreates_it(group):
 @pytest.mark.parametrize(
     ("bridge", "kind", "severity"),
     [
-        (Bridge(problem="its consumer has not been checked yet"), "unchecked", "unknown"),
+        (Bridge(problem=CONSUMER_UNCHECKED), "unchecked", "unknown"),
         (ChannelBridge(), "consumer_cut_off", "warning"),
     ],
 )

@@ -311,16 +311,16 @@ def test_missing_consumer_is_reported_and_recreated_at_the_mark(
 ) -> None:
     move(leader)
     purge(leader, 5)
-    assert bridge.watch.problem(1) == ""
+    assert bridge.watch.problem(1) is None
     if is_unfinished:
         bridge.consumers["d"]["config"]["metadata"]["stan_state"] = "preparing x"
     else:
         bridge.consumers.clear()
     leader.loop.move(WATCH_INTERVAL_S)
-    assert bridge.watch.problem(1) == 'its consumer "d" of stream "foo" is missing'
+    assert bridge.watch.problem(1) == ("consumer_missing", 'its consumer "d" of stream "foo" is missing')
 
     assert move(leader)["result"] == MOVED | {"recreated": True}
-    assert (bridge.starts(), bridge.watch.problem(1)) == ({"d": 102}, "")
+    assert (bridge.starts(), bridge.watch.problem(1)) == ({"d": 102}, None)
 
 
 @pytest.mark.spec("O1289")
@@ -344,13 +344,13 @@ def test_consumer_that_cannot_be_checked_or_reached_is_not_reported_as_fine(lead
     move(leader)
     bridge.is_down = True
     leader.loop.move(WATCH_INTERVAL_S)
-    assert bridge.watch.problem(1) == "its consumer cannot be checked (JetStream is down)"
+    assert bridge.watch.problem(1) == ("consumer_unchecked", "its consumer cannot be checked (JetStream is down)")
     bridge.is_down = False
     leader.loop.move(WATCH_INTERVAL_S)
-    assert bridge.watch.problem(1) == ""
+    assert bridge.watch.problem(1) is None
 
     bridge.stream = "other"
-    assert bridge.watch.problem(1) == 'the channel has no mirror or source for stream "foo"'
+    assert bridge.watch.problem(1) == ("consumer_cut_off", 'the channel has no mirror or source for stream "foo"')
     assert 'stream is now "other"' in move(leader)["error"]
 
 
