@@ -337,6 +337,23 @@ async def test_consumer_behind_a_source_skips_nothing_where_sequences_are_uncert
     assert await scene.drain("d") == [1, 2, 3]
 
 
+@pytest.mark.spec("O1289")
+@pytest.mark.parametrize("kind", ["deleted", "hole"])
+async def test_recreation_fails_if_the_mirrors_stream_lacks_the_backlog(scene: Scene, kind: str) -> None:
+    await scene.publish(5)
+    await scene.use("d", 2, (1,))
+    await scene.moved("d")
+    if kind == "deleted":
+        await scene.purge(3)
+        await scene.api("STREAM.DELETE")
+    else:
+        await scene.api("STREAM.MSG.DELETE", seq=3)
+        await scene.api("CONSUMER.DELETE", "d")
+    assert "--accept-loss" in await scene.refusal("d")
+    assert (await scene.moved("d", "--accept-loss"))["given_up"] == (2 if kind == "deleted" else 1)
+    assert await scene.drain("d") == ([4, 5] if kind == "deleted" else [2, 4, 5])
+
+
 @pytest.mark.spec("O1288")
 async def test_source_respects_the_marks_of_the_channel_that_its_stream_mirrors(scene: Scene) -> None:
     scene.channel = "test.copied"
