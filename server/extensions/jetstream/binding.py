@@ -123,6 +123,7 @@ class Binding:
         if self.stream or not remains.stream:
             remains.stream = stream
             remains.offset = self.offset
+            remains.start = self.start
             remains.end = end
             remains.time_ns = time_ns
             remains.is_first = self.is_first and not self.stream

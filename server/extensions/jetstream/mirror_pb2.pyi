@@ -51,7 +51,7 @@ class Checkpoint(_message.Message):
     def __init__(self, confirmed: _Optional[int] = ..., floors: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class Remains(_message.Message):
-    __slots__ = ("stream", "end", "lost", "lost_ranges", "is_first", "offset", "time_ns", "copied")
+    __slots__ = ("stream", "end", "lost", "lost_ranges", "is_first", "offset", "time_ns", "copied", "start")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
@@ -60,6 +60,7 @@ class Remains(_message.Message):
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIME_NS_FIELD_NUMBER: _ClassVar[int]
     COPIED_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
     stream: str
     end: int
     lost: int
@@ -68,7 +69,8 @@ class Remains(_message.Message):
     offset: int
     time_ns: int
     copied: int
-    def __init__(self, stream: _Optional[str] = ..., end: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., is_first: _Optional[bool] = ..., offset: _Optional[int] = ..., time_ns: _Optional[int] = ..., copied: _Optional[int] = ...) -> None: ...
+    start: int
+    def __init__(self, stream: _Optional[str] = ..., end: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., is_first: _Optional[bool] = ..., offset: _Optional[int] = ..., time_ns: _Optional[int] = ..., copied: _Optional[int] = ..., start: _Optional[int] = ...) -> None: ...
 
 class Recreations(_message.Message):
     __slots__ = ("stream", "count", "after", "created_ns")

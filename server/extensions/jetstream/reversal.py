@@ -164,8 +164,17 @@ async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains
         kept = await _kept_to(jetstream, info, remains.end, remains.time_ns)
         result.end = 0
         if kept < remains.end and (kept or state_of(info).created_ns < remains.time_ns):
+            logger.warning(
+                'Stream "%s" has lost its messages %d to %d, which were from a deleted channel',
+                remains.stream, kept + 1, remains.end,
+            )  # fmt: skip
             result.lost += remains.end - kept
-            result.lost_ranges.extend((max(kept - offset, 0) + 1, remains.end - offset) * (remains.end > offset))
+
+            # Messages before `start` had another offset. Their channel sequences are unknown, so they are only counted.
+            first = max(kept + 1 - offset, remains.start, 1)
+            last = remains.end - offset
+            if first <= last:
+                result.lost_ranges.extend((first, last))
     return result
 
 

@@ -302,3 +302,20 @@ def restore_of_a_source_after_a_lost_tail(world: World) -> None:
     world.site.start()
     world.catch_up()
     restore()
+
+
+@scenario()
+def lost_tail_with_an_earlier_offset_before_a_deletion(world: World) -> None:
+    """The status must not translate a deleted channel's losses with an offset that did not apply to them."""
+    world.publish(8)
+    world.reverse()
+    world.catch_up()
+    world.publish(1)
+    world.site.crash(4)
+    world.site.start()
+    world.catch_up()
+    world.reverse()
+    world.catch_up()
+    world.site.crash(3)
+    world.wait(1.0)
+    world.delete()
