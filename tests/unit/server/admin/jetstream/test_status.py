@@ -1,10 +1,15 @@
 """The sentences and rows that `stan-admin jetstream status` derives from the servers' replies."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 
+from server.admin.jetstream import status
 from server.admin.jetstream.status import Inventory, describe_losses, not_running
 from server.protocol.bridge_status import BridgeStatus
-from server.protocol.data_requests import ServerInfo
+from server.protocol.data_requests import BridgeStatusPage, NamePage, ReadBridgeStatus, ServerInfo
+from server.protocol.group_requests import MoveInfo, ReadGroup
 
 MIRROR = BridgeStatus(channel="a", stream="A", direction="to", last_sequence=0, lag=0, trouble="")
 SOURCE = MIRROR.model_copy(update={"direction": "from"})
@@ -44,3 +49,44 @@ def test_each_kind_of_loss_is_described_and_the_unlisted_rest_is_counted() -> No
         " 1 message could not be copied from the stream before the direction changed; stream sequences: 7;"
         " only the log lists 3 earlier lost messages"
     )
+
+
+class MovingChannel:
+    """The data API of two cluster groups, while "eu" moves the mirrored channel "a" to "us".
+
+    The donor has released the channel. The recipient adopts it once it has answered `adopted_after` requests.
+    """
+
+    def __init__(self, adopted_after: int) -> None:
+        self.remaining = adopted_after
+
+    async def request(self, request):
+        is_recipient = request.server == "us"
+        is_served = is_recipient and self.remaining <= 0
+        self.remaining -= is_recipient
+        if isinstance(request, ReadBridgeStatus):
+            copies = [MIRROR.model_copy(update={"lost": 4})] * is_served
+            return BridgeStatusPage(copies=copies, unmatched=["a"] * (not is_served), is_cut=False, is_stalled=False)
+        if isinstance(request, ReadGroup):
+            moves = [MoveInfo(channel="a", donor="eu", recipient="us")] * (is_recipient and not is_served)
+            return SimpleNamespace(moves=moves, moves_count=len(moves))
+        return NamePage(names={"source": [], "mirror": ["a"], "channels": ["a"] * is_served}[request.kind], after=0)
+
+
+@pytest.mark.spec("O750")
+@pytest.mark.parametrize("adopted_after", range(8))
+def test_a_channel_that_moves_during_the_status_is_checked_or_has_an_error(monkeypatch, adopted_after) -> None:
+    async def find_servers(*_arguments):
+        return [EU, US], []
+
+    monkeypatch.setattr(status, "find_servers", find_servers)
+    report = asyncio.run(status.collect(MovingChannel(adopted_after), []))
+
+    (row,) = report.rows
+    assert (row.channel, row.group) == ("a", "us")
+    if adopted_after <= 5:  # the sixth request is the second one for the status
+        assert (report.is_clean, row.lost) == (True, 4)
+    else:
+        assert not report.is_clean
+        assert "is moving" in row.trouble
+    assert not any("matches no channel" in warning for warning in report.warnings)
