@@ -72,6 +72,14 @@ class SizeRule:
     def step(self) -> int:
         return max(self.channel_bytes // STEPS, 1)
 
+    @property
+    def headroom(self) -> int:
+        """The storage that a step must leave to JetStream: enough for another such channel's stream, and a margin.
+
+        Once JetStream's storage is used up, it refuses new streams, and even the writes that replace older messages.
+        """
+        return self.channel_bytes + self.step
+
     def needed(self, count: int) -> int:
         """Return the smallest limit that is certain to suffice for a stream with `count` messages."""
         return self.channel_bytes + self.overhead * min(count, self.count_max)

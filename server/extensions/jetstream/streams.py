@@ -334,6 +334,8 @@ async def resize(
     refusals: list[JetStreamError] = []
     for attempt in (wanted, *size.fallbacks(limit, wanted)):
         try:
+            if attempt > size.channel_bytes:
+                await _require_storage(jetstream, info["config"], attempt + size.headroom)
             info = await _update(jetstream, _with_size(info["config"], attempt, limits), "max_bytes", limits)
         except JetStreamError as error:
             if error.code in (0, CLUSTER_UNAVAILABLE):
@@ -344,6 +346,20 @@ async def resize(
     if refusals and info["config"]["max_bytes"] <= 0:
         raise refusals[-1]
     return info, str(refusals[0].__cause__) if refusals else ""
+
+
+async def _require_storage(jetstream: JetStream, config: Info, max_bytes: int) -> None:
+    """Raise JetStreamError unless JetStream can reserve `max_bytes` for a stream. The caller then lowers that limit.
+
+    The API does not report `max_file_store`, so only an attempt can tell.
+    """
+    # If the caller is interrupted, the next `resize` takes this for a channel whose limit has fallen.
+    metadata = metadata_of(config) | {CHANNEL_BYTES_KEY: str(max_bytes)}
+    trial = _with_limits(config | {"metadata": metadata}, {"max_bytes": max_bytes})
+    try:
+        await jetstream.request(f"STREAM.UPDATE.{config['name']}", **trial)
+    except JetStreamError as error:
+        raise JetStreamError(f"cannot set max_bytes of the stream: {error}", error.code) from error
 
 
 async def _update(jetstream: JetStream, config: Info, key: str, limits: EffectiveLimits) -> Info:

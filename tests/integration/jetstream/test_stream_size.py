@@ -24,18 +24,18 @@ def mirroring(path: Path, max_bytes: int = LIMIT) -> tuple[str, ...]:
     return configure(path, [], jetstream='mirror: ["orders"]', streaming=f"store_limits {{ max_bytes: {max_bytes} }}")
 
 
-def publish(app: Application, first: int, last: int) -> Any:
+def publish(app: Application, first: int, last: int, channel: str = "orders") -> Any:
     """Publish the messages `first` to `last` in hundreds, which the mirror follows, and return the stream."""
 
     async def send() -> None:
         async with await RawClient.connect(app.url, "app", timeout_s=TIMEOUT_S) as client:
-            acks = await asyncio.gather(*(client.publish_nowait("orders", bytes(100)) for _ in range(100)))
+            acks = await asyncio.gather(*(client.publish_nowait(channel, bytes(100)) for _ in range(100)))
         assert not any(ack.error for ack in acks)
 
     for end in range(first + 99, last + 1, 100):
         asyncio.run(send())
-        assert not app.settled("orders", end).get("lost")
-    return app.api("STREAM.INFO.orders")
+        assert not app.settled(channel, end).get("lost")
+    return app.api(f"STREAM.INFO.{channel}")
 
 
 def channel_count(app: Application) -> int:
@@ -80,3 +80,15 @@ def test_mirror_continues_and_warns_while_jetstream_refuses_a_step(tmp_path: Pat
         nats.start()
         wait_until(lambda: not app.settled("orders", 600).get("warning"), "the end of the warning", timeout_s=TIMEOUT_S)
         assert app.api("STREAM.INFO.orders")["config"]["max_bytes"] > LIMIT
+
+
+@pytest.mark.spec("O1300")
+def test_steps_leave_room_for_the_streams_own_writes_and_for_another_mirror(tmp_path: Path) -> None:
+    """An account refuses all writes once its streams fill it, even those that would replace older messages."""
+    accounts = REQUIRED.replace("max_bytes_required: true", "max_file: 250KB")
+    limits = f"store_limits {{ max_bytes: {LIMIT} }}"
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["orders", "bills"]', streaming=limits)
+    with jetstream_in(tmp_path, accounts) as nats, ServerProcess(nats_url=nats.url, options=options):
+        app = Application(nats.url)
+        assert LIMIT <= publish(app, 1, 700)["config"]["max_bytes"] < 1.5 * LIMIT
+        assert publish(app, 1, 600, "bills")["config"]["max_bytes"] == LIMIT
