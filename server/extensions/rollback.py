@@ -25,6 +25,10 @@ class ConsumerFloor(NamedTuple):
     """The channel sequence below which the consumer has passed every message, or 0 if that is unknown."""
     problem: str = ""
     """The reason why `next` is unknown."""
+    stream_first: int = 0
+    """The channel sequence below which the stream has dropped every message."""
+    is_absent: bool = False
+    """Whether JetStream has confirmed that the consumer does not exist."""
 
 
 class Rollback:
@@ -48,8 +52,16 @@ class Rollback:
     @property
     def needs_consumer(self) -> bool:
         """Whether the rollback is refused unless the consumer has acknowledged what the channel has removed."""
-        has_removed = DurablePosition.of(self.durable, 0).first < self._port.first_unexpired(self.channel)
-        return self.mark is not None and has_removed and not self._request.force
+        has_removed = self._processed().first < self._port.first_unexpired(self.channel)
+        return has_removed and not self._request.force
+
+    def _processed(self) -> DurablePosition:
+        """Return the messages that the consumer need not deliver, because the durable has dealt with them.
+
+        A resume clears the mark, and acknowledges what the channel has removed. Only the number of those is recorded.
+        """
+        is_unreliable = self.mark is None and self.durable.lost > 0
+        return DurablePosition(1) if is_unreliable else DurablePosition.of(self.durable, 0)
 
     def finish(self, floor: ConsumerFloor, done: Respond[ConsumerPosition]) -> None:
         """Check the rollback, clear the mark unless this is a preview, and pass the result to `done`."""
@@ -74,6 +86,12 @@ class Rollback:
             was_moved=mark is not None,
         )
         if mark is None:
+            # Only the preview checks, because the request itself may be the retry of one that has cleared the mark.
+            if isinstance(request, FindConsumerPosition) and not floor.is_absent:
+                unprocessed = self._processed().starting_at(max(consumer_next, floor.stream_first))
+                result.may_lose = unprocessed.unacked_before(channel_first)
+                if result.may_lose and not request.force:
+                    raise self._unmarked_error(floor, unprocessed.first, channel_first - 1)
             done(result)
             return
 
@@ -95,6 +113,20 @@ class Rollback:
             raise self._refusal("the durable was removed or reset in the meantime: run the command again")
         return durable
 
+    def _unmarked_error(self, floor: ConsumerFloor, first: int, last: int) -> RequestError:
+        unmarked = f"durable {quote(self.durable.durable_name)} is not marked as moved"
+        if not floor.next:
+            return self._refusal(
+                f"{unmarked}. It has missed messages that the channel has removed, and it is unknown whether a consumer"
+                f" still has them: {floor.problem}. Try again once the consumer can be read, or pass --force to skip"
+                f" this check {NEEDS_NEW_TOOL}"
+            )
+        return self._refusal(
+            f"{unmarked}, and the channel has removed messages {first} to {last}, which consumer"
+            f" {quote(floor.consumer)} has not acknowledged and the durable will not receive: let the consumer finish"
+            f" them, or pass --force to give them up {NEEDS_NEW_TOOL}"
+        )
+
     def _removed_error(self, mark: MoveMark, floor: ConsumerFloor, first: int, last: int) -> RequestError:
         removed = f"the channel has removed messages {first} to {last}"
         consumer = f"consumer {quote(mark.consumer)}"
@@ -102,7 +134,16 @@ class Rollback:
         if not floor.next:
             return self._refusal(
                 f"{removed}, and it is unknown whether {consumer} has acknowledged them: {floor.problem}."
-                f" Correct that, or {force}"
+                f" {_advice_without_floor(floor)}, or {force}"
+            )
+
+        unacked = f"{removed}, which {consumer} has not acknowledged"
+        if floor.stream_first > last:
+            return self._refusal(f"{unacked}. The stream has dropped them too, so nothing can deliver them: {force}")
+        if floor.stream_first > first:
+            return self._refusal(
+                f"{unacked}. The stream has dropped those up to {floor.stream_first - 1} too, so nothing can deliver"
+                f" them: let the consumer finish the others, and then {force}"
             )
 
         advice = "let it finish them"
@@ -111,7 +152,15 @@ class Rollback:
             advice = (
                 f"repeat the move with --keep, let the consumer pass message {self.channel.last_seq}, and try again"
             )
-        return self._refusal(f"{removed}, which {consumer} has not acknowledged: {advice}, or {force}")
+        return self._refusal(f"{unacked}: {advice}, or {force}")
 
     def _refusal(self, text: str) -> RequestError:
         return RequestError(text, field="id", value=self._request.id)
+
+
+def _advice_without_floor(floor: ConsumerFloor) -> str:
+    if floor.is_absent:
+        return "Repeat the move to recreate the consumer and let it finish them"
+    if floor.consumer:
+        return "Let the consumer pass that message and try again"
+    return "Try again once `stan-admin jetstream status` lists the channel without an error"

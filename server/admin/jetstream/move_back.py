@@ -60,7 +60,8 @@ def move_back(
         result = position.model_copy(update={"next": result.next})
 
     document = durable.document("refused", "moved_stream", "moved_consumer", "keeps_jobs") | result.document("marks")
-    show_result(document, f"durable {quote(durable.durable)} {describe_position(result)}", as_json=as_json)
+    unmarked = "" if result.was_moved else "is not marked as moved, so nothing was changed. It "
+    show_result(document, f"durable {quote(durable.durable)} {unmarked}{describe_position(result)}", as_json=as_json)
     _print_reset_hint(address, channel, durable, result)
 
 
@@ -76,11 +77,11 @@ def _effect(durable: DurableInfo, channel: str, position: ConsumerPosition) -> s
 
 def describe_position(position: ConsumerPosition) -> str:
     """Return the predicate of a sentence about the durable: where it resumes, and what is repeated or may be lost."""
-    text = f"resumes at message {position.next}: "
-    if position.repeated is None:
-        text += "the consumer's position is unknown, so everything that it has processed from there on is repeated"
-    else:
-        text += f"this repeats {counted(position.repeated, 'message')} that the consumer may have processed"
+    text = f"resumes at message {position.next}"
+    if position.repeated is not None:
+        text += f": this repeats {counted(position.repeated, 'message')} that the consumer may have processed"
+    elif position.consumer:
+        text += ": the consumer's position is unknown, so everything that it has processed from there on is repeated"
 
     if position.may_lose:
         text += (

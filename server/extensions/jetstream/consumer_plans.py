@@ -143,10 +143,16 @@ def _resolve_conflict(name: str, consumer: dict[str, Any], origin: DurableIdenti
         return action
 
     is_foreign = DurableIdentity.read(consumer) not in (None, origin)
-    problem = "was created for another durable" if is_foreign else "does not match the durable's position"
+    if is_foreign:
+        raise ServerError(
+            f"consumer {quote(name)} exists, but was created for another durable: pass --consumer with a new name,"
+            f" --adopt to continue from the consumer's position, or --replace to delete it {NEEDS_NEW_TOOL}"
+        )
     raise ServerError(
-        f"consumer {quote(name)} exists, but {problem}: pass --adopt to continue from the consumer's position,"
-        f" --replace to continue from the durable's, or --consumer with a new name {NEEDS_NEW_TOOL}"
+        f"consumer {quote(name)} exists, but does not match the durable's position: pass --adopt to continue from the"
+        " consumer's position. That is recommended if an earlier move created it, because it may have messages that"
+        " the channel has removed. Otherwise pass --replace to continue from the durable's position, or --consumer"
+        f" with a new name {NEEDS_NEW_TOOL}"
     )
 
 

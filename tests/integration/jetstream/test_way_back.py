@@ -219,6 +219,7 @@ async def test_durable_keeps_its_position_and_the_suggested_reset_shortens_the_r
     assert "resumes at message 3: this repeats 3 messages" in done.out, done
     assert "never reset" in done.err
     assert "is not marked as moved" in (await scene.move("d", "--back", "--dry-run")).out
+    assert "is not marked as moved" in (await scene.move("d", "--back", "--yes")).out
     assert (await scene.moved("d", "--back"))["next"] == 3
 
     (suggested,) = re.findall(r"`stan-admin (durables reset .*?)`", done.err)
@@ -309,6 +310,20 @@ async def test_output_says_what_happens_to_the_consumer(scene):
     assert "--accept-loss" in await scene.refusal("d", "--replace", "--dry-run")
     assert "gives up 1 message" in (await scene.move("d", "--replace", "--accept-loss", "--yes")).out
     assert await scene.drain("d") == [4, 6, 7, 8, 9, 10]
+
+
+@pytest.mark.spec("O749", "O1288")
+async def test_accidental_resume_loses_nothing_that_only_the_consumer_has(url):
+    async with scene_of(url, "test.accident") as scene:
+        await scene.publish(6)
+        await scene.use("d", 6, (1,), queue_group="g")
+        await scene.moved("d:g")
+        await scene.purge(4)
+        await scene.use("d", 2, (5, 6), queue_group="g")
+        assert "is not marked as moved" in await scene.refusal("d:g", "--back")
+        assert "--accept-loss" in await scene.refusal("d:g", "--replace")
+        await scene.moved("d:g", "--adopt")
+        assert await scene.drain("d-g") == [2, 3, 4, 5, 6]
 
 
 @pytest.mark.spec("O1296")

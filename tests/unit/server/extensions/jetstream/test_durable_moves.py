@@ -261,6 +261,33 @@ def test_failed_adoption_or_replacement_leaves_the_existing_consumer(leader: Lea
     assert move(leader)["result"] == MOVED | {"existed": True}
 
 
+def resume_after_removal(leader: Leader) -> None:
+    """Let an old subscriber clear the mark after the channel has removed messages 2 and 3, which nobody processed."""
+    move(leader)
+    purge(leader, 4)
+    client = leader.client()
+    client.subscribe("foo", "in", durable="d")
+    client.close()
+    assert mark_of(leader) is None
+
+
+@pytest.mark.spec("O1288")
+def test_replacement_does_not_skip_what_only_the_existing_consumer_can_deliver(leader: Leader, bridge: Any) -> None:
+    resume_after_removal(leader)
+    for error in (refusal(leader, PLAN, **DURABLE, replace=True), move(leader, replace=True)["error"]):
+        assert "skip up to 2 messages" in error
+        assert "--adopt" in error
+    assert bridge.starts() == {"d": 102}
+    assert move(leader, replace=True, accept_loss=True)["result"] == MOVED | {"next": 104, "given_up": 2}
+
+
+@pytest.mark.spec("O1288")
+def test_replacement_may_skip_what_the_existing_consumer_has_acknowledged(leader: Leader, bridge: Any) -> None:
+    resume_after_removal(leader)
+    bridge.consumers["d"]["ack_floor"]["stream_seq"] = 103
+    assert move(leader, replace=True)["result"] == MOVED | {"next": 104}
+
+
 @pytest.mark.spec("O1290")
 @pytest.mark.parametrize(
     ("config", "trouble", "text"),
@@ -354,7 +381,49 @@ def test_consumer_that_cannot_be_checked_or_reached_is_not_reported_as_fine(lead
     assert 'stream is now "other"' in move(leader)["error"]
 
 
+@pytest.mark.spec("O1289")
+def test_repeated_move_cannot_undo_keep(leader: Leader) -> None:
+    move(leader, keep=True)
+    assert "--back" in move(leader, accept_drops=True)["error"]
+    assert "result" in move(leader, keep=True, accept_drops=True)
+
+
 # ---- the rollback
+
+
+@pytest.mark.spec("O749")
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_rollback_of_an_unmarked_durable_fails_while_only_its_consumer_has_messages(
+    leader: Leader, bridge: Any, is_declared: bool
+) -> None:
+    resume_after_removal(leader)
+    if is_declared:
+        del bridge.consumers["d"]["config"]["metadata"]
+    error = refusal(leader, PLAN_BACK, **DURABLE)
+    assert "is not marked as moved, and the channel has removed messages 2 to 3" in error
+    assert ask(leader, PLAN_BACK, **DURABLE, force=True)["may_lose"] == 2
+
+    bridge.is_down = True
+    assert "JetStream is down" in refusal(leader, PLAN_BACK, **DURABLE)
+    assert ask(leader, BACK, **DURABLE)["next"] == 4  # as in a retry after a leader change
+    bridge.is_down = False
+    bridge.consumers["d"]["ack_floor"]["stream_seq"] = 103
+    assert ask(leader, PLAN_BACK, **DURABLE)["next"] == 4
+    bridge.consumers.clear()
+    assert ask(leader, PLAN_BACK, **DURABLE)["next"] == 4
+
+
+@pytest.mark.spec("O749")
+def test_rollback_can_be_repeated_after_the_old_subscriber_has_continued(leader: Leader) -> None:
+    move(leader)
+    ask(leader, BACK, **DURABLE)
+    client = leader.client()
+    subscription = client.subscribe("foo", "in", durable="d")
+    for seq in (2, 3):
+        client.ack(subscription, seq)
+    client.close()
+    purge(leader, 4)
+    assert ask(leader, PLAN_BACK, **DURABLE)["next"] == 4
 
 
 @pytest.mark.spec("O749")
@@ -379,6 +448,8 @@ def test_rollback_leaves_the_position_alone_and_needs_no_jetstream(leader: Leade
     ("floor", "change", "text", "count"),
     [
         (102, {}, 'removed messages 3 to 3, which consumer "d" has not acknowledged', 1),
+        (101, {"stored": {104, 105}}, "The stream has dropped them too", 2),
+        (101, {"stored": {103, 104, 105}}, "dropped those up to 2 too", 2),
         (103, {"offset": 101}, "removed messages 3 to 3", 1),
         (103, {"offset": 101, "start": 4}, "it is unknown whether", 2),
         (103, {"is_down": True}, "JetStream is down", 2),
