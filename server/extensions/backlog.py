@@ -32,10 +32,8 @@ def count_backlog(port: BrokerPort, channel: Channel, last: int, done: Callable[
         for name, first in awaited:
             add(name, len(_from(seqs, first)))
         for record in records:
-            if record.moved is not None and not record.moved.keeps_jobs:
-                continue  # its JetStream consumer reads the stream
             messages = 0
-            for part in _unprocessed(record, seqs):
+            for part in _unprocessed(record, _needed(port, channel, record, seqs)):
                 messages += part
                 yield
             add(record, messages)
@@ -44,6 +42,15 @@ def count_backlog(port: BrokerPort, channel: Channel, last: int, done: Callable[
 
     awaited, records = _awaited(port, channel), port.state.consumers_of(channel)
     port.shell.schedule_in_slices(steps())
+
+
+def _needed(port: BrokerPort, channel: Channel, record: Record, seqs: range) -> range:
+    """Return the part of `seqs` that the channel keeps for a consumer. A moved durable's consumer reads the stream."""
+    if record.moved is None or record.moved.keeps_jobs:
+        return seqs
+    if not port.limits_of(channel.name).is_work_queue:
+        return range(seqs.stop, seqs.stop)
+    return _from(seqs, port.bridge.safe_to(channel, record.moved) + 1)
 
 
 def _awaited(port: BrokerPort, channel: Channel) -> list[tuple[str, int]]:
