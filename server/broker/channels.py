@@ -54,7 +54,7 @@ class Uncopied(NamedTuple):
 class ConsumerProblem(NamedTuple):
     """What is wrong with the JetStream consumer of a moved durable."""
 
-    kind: Literal["consumer_missing", "consumer_cut_off", "consumer_unchecked"]
+    kind: Literal["consumer_missing", "consumer_skips", "consumer_lost", "consumer_cut_off", "consumer_unchecked"]
     text: str
 
 
@@ -75,7 +75,7 @@ class ChannelBridge:
         return 0
 
     def consumer_problem(self, _durable_id: int, /) -> ConsumerProblem | None:
-        """Return what is wrong with the consumer of a moved durable, or None if it was checked and exists."""
+        """Return what is wrong with the consumer of a moved durable, or None if a check has found nothing."""
         return ConsumerProblem("consumer_cut_off", "the channel has no mirror or source")
 
     def is_behind(self, _channel: Channel, /) -> bool:

@@ -1,20 +1,33 @@
-"""Checks that the JetStream consumers of moved durables still exist, so that `status` can report a missing one."""
+"""Checks that the JetStream consumers of moved durables exist and miss no messages, for `status` (O1298)."""
 
 import asyncio
+import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from server.broker.channels import CONSUMER_UNCHECKED, ConsumerProblem
 from server.config.units import quote
-from server.extensions.jetstream.api import RETRY_DELAYS_S, STREAM_NOT_FOUND, JetStream, JetStreamError
+from server.extensions.jetstream.api import RETRY_DELAYS_S, STREAM_NOT_FOUND, JetStream, JetStreamError, stream_info
+from server.extensions.jetstream.consumer_checks import count_dropped, skipping_setting
 from server.extensions.jetstream.consumer_plans import is_finished
 from server.extensions.jetstream.consumers import list_consumers
+from server.extensions.jetstream.streams import Info
 from server.extensions.port import BrokerPort
 from store.entries.operations import MarkDurable, MoveMark
 from store.machine.state import Channel
 
+logger = logging.getLogger(__name__)
+
 WATCH_INTERVAL_S: Final = 15.0
+
+LOSS_REPORT_NS: Final = 600 * 1_000_000_000
+"""How long a consumer's loss is reported after the last check that has seen it."""
+
+
+class _Loss(NamedTuple):
+    messages: int
+    until_ns: int
 
 
 async def marks_in(port: BrokerPort, channels: Iterable[Channel]) -> dict[int, MoveMark]:
@@ -36,7 +49,7 @@ async def marks_in(port: BrokerPort, channels: Iterable[Channel]) -> dict[int, M
 
 
 class MovedConsumers:
-    """Knows which consumers existed at the last check. `stream_of` returns a channel's stream, or "" if it has none."""
+    """Knows the consumers' state at the last check. `stream_of` returns a channel's stream, or "" if it has none."""
 
     def __init__(self, port: BrokerPort, jetstream: JetStream, stream_of: Callable[[Channel], str]) -> None:
         self._port = port
@@ -46,6 +59,9 @@ class MovedConsumers:
         """What the last check has found for each moved durable: a problem, or None."""
         self._found: set[int] = set()
         """The durables whose consumers a move has seen, and that no check has examined since."""
+        self._previous: dict[int, Info] = {}
+        """JetStream's description of each durable's consumer at the last check."""
+        self._losses: dict[int, _Loss] = {}
 
     async def watch(self) -> None:
         """Check the consumers now and periodically, until the leadership ends."""
@@ -63,7 +79,7 @@ class MovedConsumers:
         self._found.add(durable_id)
 
     def problem(self, durable_id: int) -> ConsumerProblem | None:
-        """Return what is wrong with a moved durable's consumer, or None if it existed at the last check."""
+        """Return what is wrong with a moved durable's consumer, or None if the last check has found nothing."""
         state = self._port.state
         durable = state.groups.get(durable_id) or state.subscriptions.get(durable_id)
         if durable is None or durable.moved is None:
@@ -73,41 +89,86 @@ class MovedConsumers:
             return ConsumerProblem(
                 "consumer_cut_off", f"the channel has no mirror or source for stream {quote(stream)}"
             )
-        return None if durable_id in self._found else self._checked.get(durable_id, CONSUMER_UNCHECKED)
+        problem = None if durable_id in self._found else self._checked.get(durable_id, CONSUMER_UNCHECKED)
+        if problem is None and (loss := self._losses.get(durable_id)):
+            text = f"{_named(durable.moved)} has recently lost at least {loss.messages} messages"
+            return ConsumerProblem("consumer_lost", f"{text}, which the stream removed before their delivery")
+        return problem
 
     async def _check(self) -> bool:
         """List the consumers of each stream that a mark names. Return whether JetStream has answered every request."""
         port = self._port
         if port.state.used_level < MarkDurable.level:  # no durable has ever been marked
             return True
-        by_stream: dict[str, dict[int, str]] = defaultdict(dict)
+        by_stream: dict[str, dict[int, MoveMark]] = defaultdict(dict)
         marks = await marks_in(port, tuple(port.state.channels.values()))
         for key, mark in marks.items():
-            by_stream[mark.stream][key] = mark.consumer
+            by_stream[mark.stream][key] = mark
         self._checked = {key: problem for key, problem in self._checked.items() if key in marks}
+        self._previous = {key: info for key, info in self._previous.items() if key in marks}
+        now_ns = port.shell.monotonic_ns()
+        self._losses = {key: loss for key, loss in self._losses.items() if key in marks and loss.until_ns > now_ns}
 
         is_answered = True
-        for stream, names in by_stream.items():
+        for stream, its_marks in by_stream.items():
             # A move that finds its consumer during the request adds the durable again, which overrides the reply.
-            self._checked |= dict.fromkeys(self._found.intersection(names))
-            self._found.difference_update(names)
+            self._checked |= dict.fromkeys(self._found.intersection(its_marks))
+            self._found.difference_update(its_marks)
             try:
-                existing = await self._finished_consumers(stream)
+                await self._check_stream(stream, its_marks)
             except JetStreamError as error:
                 unchecked = ConsumerProblem("consumer_unchecked", f"its consumer cannot be checked ({error})")
-                self._checked |= dict.fromkeys(names, unchecked)
+                self._checked |= dict.fromkeys(its_marks, unchecked)
                 is_answered = False
-            else:
-                for key, name in names.items():
-                    missing = f"its consumer {quote(name)} of stream {quote(stream)} is missing"
-                    self._checked[key] = None if name in existing else ConsumerProblem("consumer_missing", missing)
         return is_answered
 
-    async def _finished_consumers(self, stream: str) -> set[str]:
+    async def _check_stream(self, name: str, marks: dict[int, MoveMark]) -> None:
         try:
-            consumers = await list_consumers(self._jetstream, stream)
+            # In the other order, messages that are delivered and removed between the requests would count as lost.
+            stream = await stream_info(self._jetstream, name)
+            consumers = await list_consumers(self._jetstream, name)
         except JetStreamError as error:
             if error.code != STREAM_NOT_FOUND:
                 raise
-            return set()
-        return {name for name, info in consumers.items() if is_finished(info)}
+            stream, consumers = {}, {}
+
+        for key, mark in marks.items():
+            consumer = consumers.get(mark.consumer)
+            if consumer is None or not is_finished(consumer):
+                self._checked[key] = ConsumerProblem("consumer_missing", f"{_named(mark)} is missing")
+            elif (channel := self._channel_of(key)) is not None:
+                setting = self.skipping_setting(channel, mark, consumer, stream)
+                text = f"{_named(mark)} may skip messages, because it has {setting}"
+                self._checked[key] = ConsumerProblem("consumer_skips", text) if setting else None
+                self._note_dropped(key, mark, count_dropped(consumer, self._previous.get(key), stream))
+                self._previous[key] = consumer
+
+    def skipping_setting(self, channel: Channel, mark: MoveMark, consumer: Info, stream: Info) -> str:
+        """Describe the setting that lets a moved durable's consumer skip messages, or return "" if it has none."""
+        options = self._port.options.jetstream
+        if channel.name in self._port.feeds:
+            subject = options.source_subjects().get(channel.name, ">")
+        else:
+            subject = options.prefix + channel.name
+        return skipping_setting(consumer, stream, mark, subject)
+
+    def _channel_of(self, durable_id: int) -> Channel | None:
+        state = self._port.state
+        durable = state.groups.get(durable_id) or state.subscriptions.get(durable_id)
+        return None if durable is None else state.channels_by_id.get(durable.channel_id)
+
+    def _note_dropped(self, durable_id: int, mark: MoveMark, count: int) -> None:
+        if not count:
+            return
+        earlier = self._losses.get(durable_id)
+        if earlier is None:
+            logger.warning(
+                'Stream "%s" has removed at least %d messages before their delivery to consumer "%s"',
+                mark.stream, count, mark.consumer,
+            )  # fmt: skip
+        until_ns = self._port.shell.monotonic_ns() + LOSS_REPORT_NS
+        self._losses[durable_id] = _Loss(max(count, earlier.messages if earlier else 0), until_ns)
+
+
+def _named(mark: MoveMark) -> str:
+    return f"its consumer {quote(mark.consumer)} of stream {quote(mark.stream)}"

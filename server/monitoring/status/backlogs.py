@@ -48,6 +48,8 @@ KINDS: Final = (
     "held_back",
     "settings_inherited",
     "consumer_missing",
+    "consumer_skips",
+    "consumer_lost",
     "consumer_cut_off",
     "consumer_unchecked",
 )

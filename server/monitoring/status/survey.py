@@ -19,12 +19,22 @@ from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from server.protocol.bridge_status import BridgeStatus
 from server.protocol.responses import FULL_CHANNEL
+from store.entries.operations import MarkDurable
 from store.errors import MessageLoad
 from store.machine.state import Channel, State
 
 from .activities import UNCHECKED, Activities
 from .backlogs import KINDS, BacklogSearch
-from .facts import FutureTimestamp, LateAcks, LeaderFacts, RecentLoss, UnfinishedMove, WaitingMessages, problems_of_copy
+from .facts import (
+    MAY_HAVE_MOVED,
+    FutureTimestamp,
+    LateAcks,
+    LeaderFacts,
+    RecentLoss,
+    UnfinishedMove,
+    WaitingMessages,
+    problems_of_copy,
+)
 from .losses import CONSUMER_US, Loss, LossTotals, visit
 from .meters import Meters
 from .problems import REFUSALS, SAME_KIND_MAX, copy_name
@@ -170,6 +180,13 @@ class Survey:
         yield from visit(list(state.channels.values()), add, CHANNEL_US)
         return worst
 
+    def _may_have_moved(self, consumer: ConsumerNames) -> bool:
+        """Return whether a work queue may have released a consumer's jobs because it was a moved durable."""
+        store, channels = self._source.store(), self._source.registry_of(consumer.channel)
+        if not consumer.durable or store is None or channels is None or store.state.used_level < MarkDurable.level:
+            return False
+        return channels.limits.for_name(consumer.channel).remove_acked
+
     def _recent_losses(self) -> Generator[Fragment, None, list[_Worst[RecentLoss]]]:
         """Return the largest recent losses of each kind."""
         now_ns, given_up = self._monotonic_ns(), self._source.given_up()
@@ -181,7 +198,8 @@ class Survey:
                 return
             owner = loss.owner
             if isinstance(owner, ConsumerNames):
-                worst["lost"].add(RecentLoss("lost", owner.channel, describe(owner), count))
+                reason = MAY_HAVE_MOVED if self._may_have_moved(owner) else ""
+                worst["lost"].add(RecentLoss("lost", owner.channel, describe(owner), count, reason=reason))
             else:
                 name = copy_name(owner.direction, owner.stream)
                 worst["copy_lost"].add(RecentLoss("copy_lost", owner.channel, name, count))

@@ -12,6 +12,7 @@ from server.monitoring.consumers import id_of
 from server.monitoring.metrics.channels import channel_metric_fragments
 from server.protocol.data_api import Requester
 from store.entries.operations import MoveMark
+from tests.support.leader.data_requests import ask
 from tests.support.leader.harness import leading
 from tests.support.leader.monitored_leader import read
 from tests.unit.server.monitoring.watcher_harness import Watcher
@@ -110,10 +111,22 @@ def test_missing_consumer_is_an_error_with_the_command_that_recreates_it(group):
         assert problem.advice.endswith(f": `stan-admin jetstream move-durable foo d {owner}`")
 
 
+@pytest.mark.spec("O947")
+@both_kinds
+@pytest.mark.parametrize(("limits", "counts"), [(QUEUE, [1]), (SMALL, [])])
+def test_removal_counts_the_jobs_that_the_stream_lacks(group, limits, counts):
+    with leading(limits=limits, hb_interval_ns=NEVER_NS, allow_data_requests=True) as leader:
+        watch_moved_durable(leader, limits, Bridge(intact_to=2), group)
+        backlog = ask(leader, "read.channels.backlog", channel="foo", to=2**63 - 1)
+        assert [one["messages"] for one in backlog["largest"]] == counts
+
+
 @pytest.mark.spec("O1298")
 @pytest.mark.parametrize(
     ("bridge", "kind", "severity"),
     [
+        (Bridge(problem=ConsumerProblem("consumer_skips", "")), "consumer_skips", "error"),
+        (Bridge(problem=ConsumerProblem("consumer_lost", "")), "consumer_lost", "error"),
         (Bridge(problem=CONSUMER_UNCHECKED), "unchecked", "unknown"),
         (ChannelBridge(), "consumer_cut_off", "warning"),
     ],
@@ -151,3 +164,17 @@ def test_jobs_that_wait_for_the_mirror_are_not_blamed_on_the_moved_durable():
         me.publish("foo", 7)
         (problem,) = watcher.problems()
         assert problem.text.startswith("8 messages are held back by its JetStream mirror")
+
+
+@pytest.mark.spec("O1298")
+@both_kinds
+def test_jobs_that_a_resumed_durable_has_missed_are_sought_in_its_consumer(group):
+    with leading(limits=QUEUE, hb_interval_ns=NEVER_NS) as leader:
+        me, watcher = watch_moved_durable(leader, QUEUE, Bridge(), group)
+        leader.loop.move(5)
+        assert watcher.problems() == []
+        me.subscribe("foo", "again", durable="d", group=group)
+        leader.loop.move(1)
+        (problem,) = watcher.problems()
+        assert problem.kind == "lost"
+        assert "`--adopt`" in problem.advice

@@ -63,6 +63,7 @@ class Bridge:
             await asyncio.sleep(CREATION_S)
             floor = {"stream_seq": 0}
             self.consumers[name] = {"name": name, "config": fields["config"], "ack_floor": floor, "num_ack_pending": 0}
+            self.consumers[name] |= {"created": "1970-01-01T00:00:02Z", "delivered": floor | {"consumer_seq": 0}}
         elif verb.startswith("CONSUMER.DELETE."):
             del self.consumers[name]
         elif verb.startswith("CONSUMER.LIST."):
@@ -364,6 +365,24 @@ def test_recreation_needs_the_start_of_the_consumer(leader: Leader, bridge: Any,
     assert "now begins at 104, after its start at 102" in answer["error"]
     assert bridge.consumers == {}
     assert move(leader, accept_loss=True)["result"] == MOVED | {"next": 104, "recreated": True, "given_up": 2}
+
+
+@pytest.mark.spec("O1298")
+def test_messages_that_the_stream_drops_before_their_delivery_are_reported(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    bridge.stored = {105}
+    leader.loop.move(WATCH_INTERVAL_S)
+    move(leader)
+    assert bridge.watch.problem(1).kind == "consumer_lost"
+    assert "at least 3 messages" in bridge.watch.problem(1).text
+
+
+@pytest.mark.spec("O1298")
+def test_consumer_that_was_declared_with_a_later_start_is_reported(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    bridge.consumers["d"]["config"] = {"durable_name": "d", "deliver_policy": "new"}
+    leader.loop.move(WATCH_INTERVAL_S)
+    assert bridge.watch.problem(1).kind == "consumer_skips"
 
 
 @pytest.mark.spec("O1289")

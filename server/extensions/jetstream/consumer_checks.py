@@ -1,0 +1,75 @@
+"""Decides from JetStream's descriptions whether the consumer of a moved durable misses messages (O1298). Pure."""
+
+from server.config.units import quote
+from server.extensions.jetstream.api import time_ns
+from server.extensions.jetstream.consumer_plans import FINISHED, STATE, metadata_of
+from server.extensions.jetstream.stream_view import state_of
+from server.extensions.jetstream.streams import Info
+from store.entries.operations import MoveMark
+
+
+def skipping_setting(consumer: Info, stream: Info, mark: MoveMark, subject: str) -> str:
+    """Describe the setting that lets a consumer skip messages of its durable, or return "" if it has none.
+
+    `subject` is that of the channel's messages in the stream, and may have wildcards.
+    """
+    config = consumer["config"]
+    if not _receives(consumer, subject) and not _receives_all(consumer, stream):
+        return f"a filter that does not cover the subject {quote(subject)}"
+
+    policy = config.get("deliver_policy", "all")
+    if policy == "all" or metadata_of(consumer, STATE) == FINISHED:
+        return ""
+    if time_ns(consumer["created"]) <= mark.stream_time_ns:  # the operator has adopted it with this start
+        return ""
+    if policy != "by_start_sequence":
+        return f"the deliver policy {quote(policy)}"
+    start, first = config["opt_start_seq"], max(mark.stream_seq, state_of(stream).removed_to + 1)
+    return f"the start sequence {start} instead of {first}" if start > first else ""
+
+
+def _receives_all(consumer: Info, stream: Info) -> bool:
+    return all(_receives(consumer, subject) for subject in stream["config"].get("subjects") or [">"])
+
+
+def _receives(consumer: Info, subject: str) -> bool:
+    config = consumer["config"]
+    filters = config.get("filter_subjects") or [config.get("filter_subject") or ">"]
+    return any(_covers(one, subject) for one in filters)
+
+
+def _covers(pattern: str, subject: str) -> bool:
+    """Return whether `pattern` matches everything that `subject` does. Both may have wildcards."""
+    patterns, tokens = pattern.split("."), subject.split(".")
+    for wanted, part in zip(patterns, tokens, strict=False):
+        if wanted == ">":
+            return True
+        if part == ">" or wanted not in ("*", part):
+            return False
+    return len(patterns) == len(tokens)
+
+
+def count_dropped(consumer: Info, previous: Info | None, stream: Info) -> int:
+    """Return a lower bound on the messages that a stream has removed before their delivery to a consumer.
+
+    `stream` must have been read before `consumer`. `previous` is the consumer's description at the last check.
+
+    The consumer's position stays before the start of the stream only until its next delivery, and a purge advances it
+    at once. After that, the loss shows as a position that has advanced by more than the number of deliveries.
+    """
+    if not _receives_all(consumer, stream):  # nothing shows which subjects the removed messages had
+        return 0
+    removed_to = state_of(stream).removed_to
+    dropped = max(removed_to - _position(consumer), 0)
+    if previous is None or previous["created"] != consumer["created"]:
+        return dropped
+    deliveries: int = consumer["delivered"]["consumer_seq"] - previous["delivered"]["consumer_seq"]
+    if deliveries < 0:  # it was reset
+        return dropped
+    passed = _position(consumer) - _position(previous) - deliveries
+    return dropped + max(min(passed, removed_to - _position(previous)), 0)
+
+
+def _position(consumer: Info) -> int:
+    """Return the last stream sequence that the consumer has received or passed."""
+    return int(max(consumer["delivered"]["stream_seq"], consumer["config"].get("opt_start_seq", 1) - 1))
