@@ -189,17 +189,18 @@ def delivery_settings(
     if limits.single_active and isinstance(durable, QueueGroup):
         notes.append("the consumer has no single active member: to keep the order, pass --max-ack-pending 1")
     max_deliver = limits.max_deliveries or -1
-    if limits.max_deliveries:
-        if limits.dead_letters:
-            notes.append(
-                f"JetStream has no dead letters: after max_deliver attempts it skips a message, which stays in the"
-                f" stream, and publishes an advisory instead of copying it to {quote(limits.dead_letters)}"
-            )
-        if is_prepared and max_deliver == 1:
-            max_deliver = 2
-            notes.append("max_deliver is 2 instead of 1, because the move uses one attempt of each pending message")
-        elif is_prepared:
-            notes.append("the move uses one of the max_deliver attempts of each pending message")
+    if limits.max_deliveries and limits.dead_letters:
+        max_deliver = -1
+        notes.append(
+            "JetStream has no dead letters, so the consumer redelivers a failing message without limit instead of"
+            f" copying it to {quote(limits.dead_letters)}, and that message counts against max_ack_pending. Let the"
+            " application store and terminate such messages, or drop them with `nats consumer edit --max-deliver`"
+        )
+    elif is_prepared and max_deliver == 1:
+        max_deliver = 2
+        notes.append("max_deliver is 2 instead of 1, because the move uses one attempt of each pending message")
+    elif is_prepared and max_deliver > 1:
+        notes.append("the move uses one of the max_deliver attempts of each pending message")
     ack_wait_ns = (last.ack_wait_s or DEFAULT_ACK_WAIT_S) * 1_000_000_000
     settings: Config = {"ack_wait": ack_wait_ns, "max_ack_pending": max_ack_pending, "max_deliver": max_deliver}
     if limits.redelivery_backoff_ns:
