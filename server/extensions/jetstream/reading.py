@@ -274,8 +274,16 @@ async def open_consumer(
 async def probe(jetstream: JetStream, stream: str, first: int) -> StreamMessage | None:
     """Return the first message at or after sequence `first`, without its payload, or None. Raises JetStreamError.
 
-    The API's request for one message would return the payload in base64, which can exceed `max_payload`.
+    The API's request for one message would return the payload in base64, which can exceed `max_payload`. A lost
+    consumer is replaced: in a NATS cluster, the first pull request may precede the route to a new consumer.
     """
+    for _ in range(ATTEMPTS_MAX - 1):
+        with suppress(ConsumerLostError):
+            return await _probe_once(jetstream, stream, first)
+    return await _probe_once(jetstream, stream, first)
+
+
+async def _probe_once(jetstream: JetStream, stream: str, first: int) -> StreamMessage | None:
     async with await open_consumer(jetstream, stream, first, is_probe=True) as consumer:
         while consumer.pending:
             for message in await consumer.read(prefetch=False):

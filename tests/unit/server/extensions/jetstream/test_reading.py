@@ -1,6 +1,8 @@
 """How the reader of a stream checks deliveries and paces its pull requests."""
 
+import asyncio
 import json
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -11,6 +13,7 @@ from server.extensions.jetstream.reading import (
     ConsumerLostError,
     Deliveries,
     StreamMessage,
+    probe,
 )
 from server.nats.reader import Received
 
@@ -84,3 +87,17 @@ def test_requests_grow_to_a_limit() -> None:
         deliveries.add(status("408 Request Timeout"))
         request = json.loads(deliveries.next_request())
     assert request["max_bytes"] == PULL_MAX_BYTES
+
+
+def test_probe_replaces_a_consumer_whose_first_pull_request_finds_no_responder() -> None:
+    replies = [Received([], no_responders=True), message(1)]
+    link = Mock()
+
+    def publish(_subject: str, pull: bytes, _inbox: str) -> None:
+        if pull:
+            _, on_read = link.listen_to_reads.call_args.args
+            asyncio.get_running_loop().call_soon(on_read, replies.pop(0))
+
+    link.publish = publish
+    jetstream = Mock(link=link, request=AsyncMock(return_value={"name": "C", "config": {}, "num_pending": 1}))
+    assert asyncio.run(probe(jetstream, "S", 11)) == StreamMessage(11, 77, b"s", b"", b"m")
