@@ -151,8 +151,9 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
             if file == STANDARD_STREAM:
                 forget_piped(paths.path, monitored_store, paths.owner, paths.user)
 
-        series = None if into is None else Series(into, DEFAULT_PREFIX if prefix is None else prefix, keep, created)
-        if series is not None:
+        series = None
+        if into is not None:
+            series = Series(into, DEFAULT_PREFIX if prefix is None else prefix, keep, created)
             file = series.new
             if paths.user is not None:
                 series.require_owner(store, paths.user.uid)
