@@ -24,6 +24,7 @@ from server.extensions.jetstream.api import (
 )
 from server.extensions.jetstream.embedded import Embedded
 from server.extensions.jetstream.replicas import Replicas
+from server.extensions.jetstream.reservations import StreamReservations
 from server.extensions.jetstream.stream_size import Chunk, Room, SizeRule
 from server.nats import reserved
 from server.protocol.sublist import Sublist
@@ -37,6 +38,8 @@ CHANNEL_KEY: Final = "stan.channel"
 CLUSTER_KEY: Final = "stan.cluster"
 CHANNEL_BYTES_KEY: Final = "stan.max_channel_bytes"
 """The metadata key for the channel's `max_bytes` at the time when this server last set the stream's."""
+TRIAL_KEY: Final = "stan.max_bytes_trial"
+"""The metadata key that a stream has during a trial. Its value is the trial's limit, a space and the former limit."""
 
 MAX_AGE_MIN_NS: Final = 100_000_000
 """The smallest `max_age` that JetStream accepts."""
@@ -309,16 +312,23 @@ async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits
 
 
 async def resize(
-    jetstream: JetStream, info: Info, limits: EffectiveLimits, size: SizeRule, incoming: Chunk
+    jetstream: JetStream,
+    info: Info,
+    limits: EffectiveLimits,
+    size: SizeRule,
+    incoming: Chunk,
+    others: StreamReservations,
 ) -> tuple[Info, str]:
     """Give a stream that this server created the `max_bytes` that it needs before `incoming` is written.
 
     Return the stream, and JetStream's reason if it has refused a step, so that the stream has a smaller limit.
     Raises JetStreamError if JetStream is unavailable, or refuses even the channel's own limit.
     """
-    config = info["config"]
-    if not _is_managed(config, "max_bytes"):
+    if not _is_managed(info["config"], "max_bytes"):
+        others.note(info["config"])
         return info, ""
+    info = await _undo_interrupted_trial(jetstream, info)
+    config = info["config"]
     # Streams of 0.15.0 lack the key, and have exactly their channel's limit.
     former = metadata_of(config).get(CHANNEL_BYTES_KEY, "")
     may_lower = limits.max_bytes < (int(former) if former.isdecimal() else config["max_bytes"])
@@ -328,38 +338,102 @@ async def resize(
     while 0 < (wanted := size.limit_for(limit, content_of(info, incoming), may_lower=may_lower)) < limit:
         info = await _update(jetstream, _with_size(info["config"], wanted, limits), "max_bytes", limits)
         limit = wanted
+    others.note(info["config"])
     if wanted == limit:
         return info, ""
+    async with others.lock:
+        info, refusal = await _raise_limit(jetstream, info, limits, size, wanted, others)
+        others.note(info["config"])
+    return info, refusal
 
+
+async def _raise_limit(
+    jetstream: JetStream, info: Info, limits: EffectiveLimits, size: SizeRule, wanted: int, others: StreamReservations
+) -> tuple[Info, str]:
+    """Set the limit `wanted`, or the highest fallback that JetStream has room for. The result is that of `resize`."""
+    config, trials = info["config"], _Trials(jetstream, info)
     refusals: list[JetStreamError] = []
-    for attempt in (wanted, *size.fallbacks(limit, wanted)):
+    for attempt in (wanted, *size.fallbacks(config["max_bytes"], wanted)):
         try:
             if attempt > size.channel_bytes:
-                await _require_storage(jetstream, info["config"], attempt + size.headroom)
-            info = await _update(jetstream, _with_size(info["config"], attempt, limits), "max_bytes", limits)
+                await trials.require_room(attempt, size, others)
+            info = await _update(jetstream, _with_size(config, attempt, limits), "max_bytes", limits)
         except JetStreamError as error:
-            if error.code in (0, CLUSTER_UNAVAILABLE):
+            if not _is_refusal(error):
                 raise
             refusals.append(error)
         else:
             break
+    else:
+        await trials.undo()
     if refusals and info["config"]["max_bytes"] <= 0:
         raise refusals[-1]
     return info, str(refusals[0].__cause__) if refusals else ""
 
 
-async def _require_storage(jetstream: JetStream, config: Info, max_bytes: int) -> None:
-    """Raise JetStreamError unless JetStream can reserve `max_bytes` for a stream. The caller then lowers that limit.
+def _is_refusal(error: JetStreamError) -> bool:
+    return error.code not in (0, CLUSTER_UNAVAILABLE)
 
-    The API does not report `max_file_store`, so only an attempt can tell.
+
+class _Trials:
+    """Finds out what JetStream can reserve by raising a stream's limit, as the API does not report `max_file_store`.
+
+    The caller must then set the real limit, or call `undo`.
     """
-    # If the caller is interrupted, the next `resize` takes this for a channel whose limit has fallen.
-    metadata = metadata_of(config) | {CHANNEL_BYTES_KEY: str(max_bytes)}
-    trial = _with_limits(config | {"metadata": metadata}, {"max_bytes": max_bytes})
-    try:
-        await jetstream.request(f"STREAM.UPDATE.{config['name']}", **trial)
-    except JetStreamError as error:
-        raise JetStreamError(f"cannot set max_bytes of the stream: {error}", error.code) from error
+
+    def __init__(self, jetstream: JetStream, info: Info) -> None:
+        self._jetstream = jetstream
+        self._config = info["config"]
+        self._is_replicated = self._config.get("num_replicas", 1) > 1
+        self._needs_undo = False
+
+    async def require_room(self, limit: int, size: SizeRule, others: StreamReservations) -> None:
+        """Raise JetStreamError unless a step to `limit` leaves JetStream enough storage."""
+        if refusal := await self._refusal_of(limit + size.headroom):
+            raise refusal
+        outstanding = await others.outstanding(self._jetstream, channel_of(self._config))
+        if outstanding <= size.channel_bytes:  # which the headroom includes
+            return
+        if refusal := await self._refusal_of(limit + outstanding + size.step):
+            # If the other channels' limits do not fit even without this step, refusing it would not make them fit.
+            without_step = max(self._config["max_bytes"], size.channel_bytes)
+            if not await self._refusal_of(without_step + outstanding):
+                raise refusal
+
+    async def _refusal_of(self, max_bytes: int) -> JetStreamError | None:
+        metadata = metadata_of(self._config) | {TRIAL_KEY: f"{max_bytes} {self._config['max_bytes']}"}
+        # A NATS cluster can record an update that a replica then refuses.
+        self._needs_undo |= self._is_replicated
+        try:
+            await self._send(_with_limits(self._config | {"metadata": metadata}, {"max_bytes": max_bytes}))
+        except JetStreamError as error:
+            if not _is_refusal(error):
+                raise
+            refusal = JetStreamError(f"cannot set max_bytes of the stream: {error}", error.code)
+            refusal.__cause__ = error
+            return refusal
+        self._needs_undo = True
+        return None
+
+    async def undo(self) -> None:
+        if self._needs_undo:
+            await self._send(self._config)
+
+    async def _send(self, config: Info) -> None:
+        await self._jetstream.request(f"STREAM.UPDATE.{config['name']}", **config)
+
+
+async def _undo_interrupted_trial(jetstream: JetStream, info: Info) -> Info:
+    """Restore the limit that a stream had before a trial that a crash or a timeout has interrupted."""
+    config, metadata = info["config"], dict(metadata_of(info["config"]))
+    if TRIAL_KEY not in metadata:
+        return info
+    trial, _, former = metadata.pop(TRIAL_KEY).partition(" ")
+    config = config | {"metadata": metadata}
+    if trial == str(config["max_bytes"]) and former.removeprefix("-").isdecimal():  # or else it was changed since
+        config = _with_limits(config, {"max_bytes": int(former)})
+    restored: Info = await jetstream.request(f"STREAM.UPDATE.{config['name']}", **config)
+    return restored
 
 
 async def _update(jetstream: JetStream, config: Info, key: str, limits: EffectiveLimits) -> Info:

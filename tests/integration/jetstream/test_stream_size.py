@@ -92,3 +92,29 @@ def test_steps_leave_room_for_the_streams_own_writes_and_for_another_mirror(tmp_
         app = Application(nats.url)
         assert LIMIT <= publish(app, 1, 700)["config"]["max_bytes"] < 1.5 * LIMIT
         assert publish(app, 1, 600, "bills")["config"]["max_bytes"] == LIMIT
+
+
+@pytest.mark.spec("O1300")
+def test_steps_leave_room_for_every_mirror_if_the_channels_limits_fit(tmp_path: Path) -> None:
+    nats = jetstream_in(tmp_path)
+    nats.configuration = nats.configuration.replace("200MB", "350KB")
+    limits = f"store_limits {{ max_bytes: {LIMIT} }}"
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["a", "b", "c"]', streaming=limits)
+    with nats, ServerProcess(nats_url=nats.url, options=options):
+        app = Application(nats.url)
+        for channel in "abc":
+            assert publish(app, 1, 900, channel)["state"]["last_seq"] == 900
+
+
+@pytest.mark.spec("O1300")
+def test_trial_limit_that_a_crash_has_left_is_undone(tmp_path: Path) -> None:
+    nats = jetstream_in(tmp_path)
+    nats.configuration = nats.configuration.replace("200MB", "210KB")
+    with nats, ServerProcess(nats_url=nats.url, options=mirroring(tmp_path / "stan.conf")) as server:
+        app = Application(nats.url)
+        config = publish(app, 1, 600)["config"]
+        server.kill()
+        trial = {"stan.max_bytes": str(2 * LIMIT), "stan.max_bytes_trial": f"{2 * LIMIT} {LIMIT}"}
+        app.api("STREAM.UPDATE.orders", **config | {"max_bytes": 2 * LIMIT, "metadata": config["metadata"] | trial})
+        server.start()
+        assert publish(app, 601, 700)["config"] == config
