@@ -1,14 +1,20 @@
 """Tells the broker whether this node's limits are known to be those that the operator wants (O984, B478)."""
 
+import logging
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from raft.node import RaftNode
 from raft.peers.frame import NodeInfo
 from server.cluster.limits import are_confirmed, are_disputed, have_quorum
+from server.config.units import quote
+from server.config.unknown_keys import UnknownLimit
 from store.store import Store
 
 if TYPE_CHECKING:
     from server.cluster.node import ClusterNode
+
+logger = logging.getLogger(__name__)
 
 
 class LimitAgreement:
@@ -24,6 +30,21 @@ class LimitAgreement:
         self._cluster = cluster
         self._is_ft = is_ft
         self._reloaded_in_term: int | None = None
+        self._has_mistyped_limit = False
+
+    def note_unknown_limits(self, keys: Iterable[UnknownLimit]) -> None:
+        """Take note of the unknown keys in the configuration that this node has started with or reloaded (O681)."""
+        mistyped = [quote(key.name) for key in keys if key.is_near_miss]
+        self._has_mistyped_limit = bool(mistyped)
+        if mistyped:
+            logger.warning(
+                "a limit seems to be mistyped, so existing channels keep their earlier limits where those are higher:"
+                " correct or remove %s, and reload",
+                ", ".join(mistyped),
+            )
+
+    def has_mistyped_limit(self) -> bool:
+        return self._has_mistyped_limit
 
     def note_reload(self) -> None:
         self._reloaded_in_term = self._raft.term

@@ -147,7 +147,11 @@ class Process(Server):
             server_id=f"{host.node_id}-{loop.number}",
             shutdown=shutdown,
             reloader=SimpleNamespace(
-                options=options, stream_storage=StreamStorage(), nats=SimpleNamespace(child=None), monitoring=None
+                unknown_limits=(),
+                options=options,
+                stream_storage=StreamStorage(),
+                nats=SimpleNamespace(child=None),
+                monitoring=None,
             ),
             nats=NatsAccess(options, shutdown),
             stops=AsyncExitStack(),

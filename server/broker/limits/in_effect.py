@@ -17,6 +17,8 @@ There are two exceptions for work queues. In a cluster group whose limits have n
 enough for settings that could lose or reorder an unfinished job. And if the higher limits of two limited configurations
 would leave a queue unlimited, it keeps a size limit and refuses publishes while it waits (`protection.combine`).
 
+No evidence counts while the configuration has a mistyped limit, which may be meant to override the lower one (O681).
+
 Once the limit is in effect, `LimitReplication` proposes it, and every node deletes the oldest messages above it when it
 applies that entry. A channel with `refuse_when_full` loses only finished jobs, and otherwise refuses publishes.
 """
@@ -114,6 +116,9 @@ class Agreement(Protocol):
         After a reload in the leader's term, the running members suffice if they are a quorum. A standalone server is
         always confirmed, and an FT server once it has been reloaded while active.
         """
+
+    def has_mistyped_limit(self) -> bool:
+        """Return whether this node's configuration has an unknown key that resembles a limit."""
 
 
 @dataclass(slots=True)
@@ -271,14 +276,20 @@ class LimitsInEffect:
     def take_review_request(self) -> bool:
         """Return whether evidence has arrived for which some channel waits. The caller must then review them all."""
         has_dispute_ended = bool(self._disputed) and not self._agreement.is_disputed()
-        has_quorum = LimitEvent.QUORUM_REACHED in self._awaited and self._agreement.may_tighten()
+        has_quorum = LimitEvent.QUORUM_REACHED in self._awaited and self._may_tighten()
         if has_dispute_ended or has_quorum or self._has_awaited_confirmation():
             self._awaited.clear()
             return True
         return False
 
     def _has_awaited_confirmation(self) -> bool:
-        return LimitEvent.CONFIRMED in self._awaited and self._agreement.is_confirmed()
+        return LimitEvent.CONFIRMED in self._awaited and self._is_confirmed()
+
+    def _may_tighten(self) -> bool:
+        return not self._agreement.has_mistyped_limit() and self._agreement.may_tighten()
+
+    def _is_confirmed(self) -> bool:
+        return not self._agreement.has_mistyped_limit() and self._agreement.is_confirmed()
 
     # ---- reviews
 
@@ -342,13 +353,13 @@ class LimitsInEffect:
 
         if combined == own:
             return LimitEvent.NOTHING_TO_PROTECT
-        if not self._are_rules_outdated and self._agreement.is_confirmed():
+        if not self._are_rules_outdated and self._is_confirmed():
             return LimitEvent.CONFIRMED
         self._awaited.add(LimitEvent.CONFIRMED)
         return combined
 
     def _has_quorum(self) -> bool:
-        return not self._are_rules_outdated and self._agreement.may_tighten()
+        return not self._are_rules_outdated and self._may_tighten()
 
     # ---- forgetting
 

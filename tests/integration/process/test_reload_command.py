@@ -1,5 +1,7 @@
 """`--signal reload` reports the result of its reload (O1235, O1236)."""
 
+import asyncio
+import json
 import os
 import signal
 from contextlib import closing
@@ -7,14 +9,17 @@ from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
+from urllib.request import urlopen
 
 import pytest
 import trustme
 
 from server.cli import reload_request, signal_command
 from server.protocol.local_socket import RELOAD_PATH
+from tests.support.clients.raw_client import RawClient
 from tests.support.network.certificates import write_certificate
 from tests.support.network.ports import HOST
+from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.linux
@@ -119,3 +124,42 @@ def test_port_has_no_reload_and_socket_without_one_gets_a_signal(
         assert reload(server, capfd) == (0, f"warning: {signal_command.ONLY_SIGNALLED}\n")
         server.wait_for_log("Reloaded: ")
     assert server.log.count("Reloaded: ") == 1
+
+
+@pytest.mark.spec("O681")
+@pytest.mark.parametrize(
+    ("lower", "override", "typo"),
+    [
+        ("max_msgs: 2", "max_msgs: 5", "max_mgs"),
+        ('max_age: "1ms"', 'max_age: "1h"', "max_aeg"),
+        ('max_inactivity: "1ms"', 'max_inactivity: "1h"', "max_inactivty"),
+    ],
+)
+def test_start_with_a_mistyped_limit_removes_nothing_until_the_key_is_gone(
+    lower: str, override: str, typo: str, tmp_path: Path, capfd: Capture
+) -> None:
+    config = tmp_path / "stan.conf"
+    text = "streaming { store_limits { %s\n channels { audit { max_subs: 9, %s } } } }"
+    config.write_text(text % (lower, override))
+
+    async def publish(count: int) -> None:
+        async with await RawClient.connect(server.url, "app") as client:
+            for _ in range(count):
+                assert not (await client.publish_nowait("audit", b"x")).error
+
+    def stored() -> int:
+        with urlopen(f"{server.monitoring_url}/streaming/serverz") as response:
+            return int(json.load(response)["total_msgs"])
+
+    with ServerProcess(monitoring=True, options=("-c", str(config))) as server:
+        asyncio.run(publish(4))
+        config.write_text(text % (lower, f"{typo}:{override.partition(':')[2]}"))
+        server.restart()
+        asyncio.run(publish(1))
+        assert reload(server, capfd)[0] == 0
+        assert stored() == 5
+        assert f'correct or remove "{typo}"' in server.log
+
+        config.write_text(text % (lower, ""))
+        assert reload(server, capfd)[0] == 0
+        wait_until(lambda: stored() <= 2, "the lower limit")

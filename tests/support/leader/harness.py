@@ -398,6 +398,7 @@ class Leader:
                 limit_agreement=SimpleNamespace(
                     is_confirmed=lambda: self.are_limits_confirmed,
                     may_tighten=lambda: self.may_tighten_limits,
+                    has_mistyped_limit=lambda: False,
                     is_disputed=lambda: self.are_limits_disputed,
                 ),
                 lease=self,

@@ -24,6 +24,9 @@ class Evidence:
     def is_disputed(self):
         return not self.undisputed
 
+    def has_mistyped_limit(self):
+        return False
+
     def may_tighten(self):
         return self.quorum
 
