@@ -381,7 +381,10 @@ class MoveMark:
     offset: int
     """A message's stream sequence minus its channel sequence, at the time of the move. It may be negative."""
     stream_time_ns: int
-    """The time at which JetStream stored the stream's last message before the comparison, by its own clock."""
+    """The time at which JetStream stored the stream's last message before the comparison, by its own clock.
+
+    If the move has adopted a consumer that was created later, this is the time of that creation.
+    """
     accepted_to: int
     """The last channel sequence whose absence from the stream the operator has accepted, or 0."""
     keeps_jobs: bool

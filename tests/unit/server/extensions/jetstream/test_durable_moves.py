@@ -381,8 +381,25 @@ def test_messages_that_the_stream_drops_before_their_delivery_are_reported(leade
 def test_consumer_that_was_declared_with_a_later_start_is_reported(leader: Leader, bridge: Any) -> None:
     move(leader)
     bridge.consumers["d"]["config"] = {"durable_name": "d", "deliver_policy": "new"}
+    bridge.consumers["d"]["delivered"] = {"consumer_seq": 0, "stream_seq": 105}
     leader.loop.move(WATCH_INTERVAL_S)
     assert bridge.watch.problem(1).kind == "consumer_skips"
+    for error in (refusal(leader, PLAN, **DURABLE), move(leader)["error"]):
+        assert 'the deliver policy "new"' in error
+        assert "delete the consumer" in error
+    bridge.consumers.clear()
+    assert move(leader)["result"] == MOVED | {"recreated": True}
+    assert bridge.watch.problem(1) is None
+
+
+@pytest.mark.spec("O1298")
+def test_start_of_an_adopted_consumer_is_accepted(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    ask(leader, BACK, **DURABLE, force=True)
+    bridge.consumers["d"]["config"] |= {"deliver_policy": "new", "metadata": {}}
+    assert "result" in move(leader, adopt=True)
+    leader.loop.move(WATCH_INTERVAL_S)
+    assert bridge.watch.problem(1) is None
 
 
 @pytest.mark.spec("O1289")
