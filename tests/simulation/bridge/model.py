@@ -62,6 +62,7 @@ class Consumer:
     name: str
     config: Json
     passed: int
+    created_ns: int
     delivered: int = 0
     unacked: set[int] = field(default_factory=set)
     pull: Pull | None = None
@@ -245,7 +246,9 @@ class Model:
         config = {key: value for key, value in config.items() if value}
         if action == "update" and name not in stream.consumers:
             raise ApiError(10149, "consumer does not exist")
-        consumer = stream.consumers.setdefault(name, Consumer(name, config, config.get("opt_start_seq", 1) - 1))
+        removed_to = stream.last_seq - len(stream.messages)
+        passed = max(config.get("opt_start_seq", 1) - 1, removed_to)
+        consumer = stream.consumers.setdefault(name, Consumer(name, config, passed, self._now_ns))
         if action == "create" and consumer.config != config:
             raise ApiError(10148, "consumer already exists")
         consumer.config, consumer.used_at = config, self._clock.now
@@ -256,7 +259,8 @@ class Model:
         return {
             "name": consumer.name,
             "config": consumer.config,
-            "delivered": {"consumer_seq": consumer.delivered},
+            "created": _time(consumer.created_ns),
+            "delivered": {"consumer_seq": consumer.delivered, "stream_seq": consumer.passed},
             "ack_floor": {"stream_seq": min(unacked, default=consumer.passed + 1) - 1},
             "num_ack_pending": len(unacked),
             "num_pending": len(stream.after(consumer.passed)),
