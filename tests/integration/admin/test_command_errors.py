@@ -482,7 +482,7 @@ def test_embedded_nats_options_cause_one_warning_with_an_external_server(option:
 def test_nats_server_accepts_the_configuration_generated_from_the_options() -> None:
     words = (
         "-n x --client_advertise h:1 --cluster nats://0.0.0.0:6222 --cluster_name c"
-        " --cluster_advertise h:2 --no_advertise"
+        " --cluster_advertise h:2 --no_advertise --routes nats://127.0.0.1:6223"
         " --connect_retries 3 --max_traced_msg_len 5 --profile 7777 -js -sd js --log_size_limit 5 -VV -t"
     )
     done = run(words.split())
