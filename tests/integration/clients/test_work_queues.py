@@ -203,6 +203,7 @@ async def test_acked_jobs_are_kept_until_they_are_mirrored_to_jetstream(tmp_path
                 assert (await client.publish("jobs", b"7")).error == FULL
                 hub.start()
                 await publish_when_free(client, "jobs", b"7")
+                await asyncio.to_thread(Application(server.url).settled, "jobs", 7)
                 async with await RawNats.connect(hub.url) as nats:
                     assert await read_stream(nats, "jobs", b"7") == numbered(7)[2:]  # it has max_msgs too
                 # The copies may not be on the hub's disk yet, so the queue has given up jobs only to make room.

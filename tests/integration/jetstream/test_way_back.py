@@ -201,6 +201,7 @@ async def test_durable_behind_a_shared_stream_moves_once_it_has_caught_up(url):
         await scene.moved("d")
         for subject in ("shared.other", "shared"):
             await publish_to_stream(scene, 1, subject)
+        await scene.wait_pending("d", 1)
         assert await scene.drain("d") == [5]
 
 

@@ -90,6 +90,12 @@ class Scene:
             one["name"] for one in (await self.api("CONSUMER.LIST"))["consumers"] if "durable_name" in one["config"]
         ]
 
+    async def wait_pending(self, consumer: str, count: int) -> None:
+        """Wait until a consumer counts `count` undelivered messages. JetStream updates that after the PubAck."""
+        async with asyncio.timeout(DEADLINE_S):
+            while (await self.api("CONSUMER.INFO", consumer))["num_pending"] < count:
+                await asyncio.sleep(0.01)
+
     async def drain(self, consumer: str) -> list[int]:
         """Receive and acknowledge everything that a consumer has, as its application does."""
         found = await self.api("CONSUMER.INFO", consumer)
