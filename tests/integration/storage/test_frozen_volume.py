@@ -14,6 +14,7 @@ from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.disks import ImageDisk, run_directory
 from tests.support.servers.server_process import READY_TEXT, ServerProcess
 from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
+from tests.support.stores.cold_stores import wholly_cached
 
 pytestmark = pytest.mark.skipif(
     Capability.IMAGE_DISKS in capabilities.missing(), reason="no disk images can be mounted"
@@ -67,7 +68,7 @@ async def test_server_answers_requests_and_delivers_stored_messages_while_disk_w
             await old.wait_count(1)
             for _ in range(WARM_UP_WRITES):
                 await client.publish("new", b"x")
-            with disk.frozen():
+            with wholly_cached(disk.path / "data"), disk.frozen():
                 waiting = [client.publish_nowait(name, b"x") for name in ("new", "newer")] if is_publishing else []
                 await keep_asking(server, client)
                 for seq in range(1, 20):

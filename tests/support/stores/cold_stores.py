@@ -141,17 +141,30 @@ def only_trees_cached(directory: Path) -> Iterator[None]:
     The server stalls if it must read a root page from a hung volume (O885). Some machines evict such pages within
     seconds, even with free memory.
     """
-    store, library = directory / STORE_DIRECTORY, ctypes.CDLL(None, use_errno=True)
+    store = directory / STORE_DIRECTORY
     with (store / DATA_FILE).open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as mapped:
         offsets = [offset for offset in range(0, len(mapped), mmap.PAGESIZE) if _is_tree_page(file.fileno(), offset)]
         empty_page_cache(store)
 
         mapped.madvise(mmap.MADV_RANDOM)  # read-ahead would cache the blocks again
-        start = ctypes.addressof(ctypes.c_char.from_buffer(mapped))
         for offset in offsets:
-            status = library.mlock(ctypes.c_void_p(start + offset), ctypes.c_size_t(mmap.PAGESIZE))
-            assert status == 0, os.strerror(ctypes.get_errno())
+            _lock(mapped, offset, mmap.PAGESIZE)
         yield
+
+
+@contextmanager
+def wholly_cached(directory: Path) -> Iterator[None]:
+    """Lock the present pages of the store in `directory` in the page cache, because some machines evict them early."""
+    path = directory / STORE_DIRECTORY / DATA_FILE
+    with path.open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as mapped:
+        _lock(mapped, 0, len(mapped))
+        yield
+
+
+def _lock(mapped: mmap.mmap, offset: int, size: int) -> None:
+    start = ctypes.addressof(ctypes.c_char.from_buffer(mapped))
+    status = ctypes.CDLL(None, use_errno=True).mlock(ctypes.c_void_p(start + offset), ctypes.c_size_t(size))
+    assert status == 0, os.strerror(ctypes.get_errno())
 
 
 def _is_tree_page(descriptor: int, offset: int) -> bool:
