@@ -84,6 +84,26 @@ class Recreations(_message.Message):
     created_ns: int
     def __init__(self, stream: _Optional[str] = ..., count: _Optional[int] = ..., after: _Optional[_Iterable[int]] = ..., created_ns: _Optional[int] = ...) -> None: ...
 
+class Crossing(_message.Message):
+    __slots__ = ("stream", "reversed_at", "owed", "next", "given_up", "stream_first", "stream_last", "channel_last")
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    REVERSED_AT_FIELD_NUMBER: _ClassVar[int]
+    OWED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    GIVEN_UP_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIRST_FIELD_NUMBER: _ClassVar[int]
+    STREAM_LAST_FIELD_NUMBER: _ClassVar[int]
+    CHANNEL_LAST_FIELD_NUMBER: _ClassVar[int]
+    stream: str
+    reversed_at: int
+    owed: _containers.RepeatedScalarFieldContainer[int]
+    next: int
+    given_up: _containers.RepeatedScalarFieldContainer[int]
+    stream_first: int
+    stream_last: int
+    channel_last: int
+    def __init__(self, stream: _Optional[str] = ..., reversed_at: _Optional[int] = ..., owed: _Optional[_Iterable[int]] = ..., next: _Optional[int] = ..., given_up: _Optional[_Iterable[int]] = ..., stream_first: _Optional[int] = ..., stream_last: _Optional[int] = ..., channel_last: _Optional[int] = ...) -> None: ...
+
 class StoredMessage(_message.Message):
     __slots__ = ("sequence", "subject", "reply", "data", "timestamp")
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]

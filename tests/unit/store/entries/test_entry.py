@@ -41,6 +41,7 @@ from store.entries.operations import (
     SetExtensionState,
     SetLimits,
     SetMark,
+    SetPublishers,
     Subscribe,
     Unsubscribe,
 )
@@ -69,6 +70,7 @@ kinds = {
     AdoptChannel: st.builds(AdoptChannel, u64, text, u64, st.binary(max_size=5), u64),
     Expire: st.builds(Expire, u64, u64),
     SetExtensionState: st.builds(SetExtensionState, u64, text, st.binary(max_size=5), u64),
+    SetPublishers: st.builds(SetPublishers, u64, st.binary(max_size=5)),
     ConnectClient: st.builds(ConnectClient, text, st.binary(max_size=5), text, i64, i64, i64),
     CloseClient: st.builds(CloseClient, text, st.booleans()),
     RecordClosedConnections: st.builds(RecordClosedConnections, st.binary(max_size=16)),
