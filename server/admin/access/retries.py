@@ -81,6 +81,10 @@ class LeaderRetries(Generic[Leader]):
         self._diagnose = diagnose
         self._was_found = False
 
+    def expect_leader(self) -> None:
+        """Take "no responders" for an election from now on, because the cluster is known to exist."""
+        self._was_found = True
+
     async def leader(self, *, other_than: Leader | None = None) -> Leader:
         """Wait until a leader other than `other_than` responds, and return its identity. Raises NoLeaderError."""
         try:

@@ -9,6 +9,8 @@ from server.protocol.data_api import Request, Result
 from server.protocol.data_requests import ComparisonProgress, ConsumerInfo, ConsumerPosition
 from server.protocol.error_codes import ErrorCode, RefusedError
 
+NEW_LEVEL: Final = "This uses feature level 7, after which the cluster cannot be rolled back to 0.15.0"
+
 OLD_LEADER: Final = (
     "the channel's leader runs a release before 0.16.0, which cannot mark a durable as moved:"
     " upgrade all nodes first (`stan-admin manual upgrade`)"

@@ -87,6 +87,14 @@ Parameter = TyperArgument | TyperOption
 
 Channel = Annotated[str, typer.Argument(metavar="CHANNEL", help="Name of the channel.")]
 
+Channels = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="CHANNEL",
+        help="Channel names or quoted patterns: * matches one token, and > matches all remaining tokens.",
+    ),
+]
+
 
 def addresses(text: str) -> tuple[str, ...]:
     """Split a list of URLs separated by commas or spaces. An empty list yields a single empty string."""

@@ -11,9 +11,9 @@ from itertools import chain, islice
 from typing import Final
 
 from server.extensions.port import BrokerPort, Handlers, Respond
-from server.protocol.data_requests import NamePage, ReadNames
+from server.protocol.data_requests import NameKind, NamePage, ReadNames
 from server.protocol.group_requests import ChannelTraffic, GroupInfo, GroupTraffic, MeasureTraffic, MoveInfo, ReadGroup
-from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
+from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX, OUTBOX_PREFIX
 from server.runtime.loop_timing import LoadMeter
 from store.machine.state import Channel, Refusal, State
 
@@ -65,7 +65,7 @@ def _describe(port: BrokerPort, meter: LoadMeter, done: Respond[GroupInfo]) -> I
 def _list_names(port: BrokerPort, request: ReadNames, done: Respond[NamePage]) -> Iterator[None]:
     """Reply with a page of channel names, or of `mirror` or `source` settings, of at most half of `max_payload`."""
     numbered: Iterator[tuple[int, str]]
-    if request.kind == "channels":
+    if request.kind in ("channels", "outboxes"):
         channels = dict(port.state.channels_by_id)
         numbered = ((number, channels[number].name) for number in sorted(channels))
     elif request.kind == "source":  # stan-admin reads everything after the equals sign as the stream's name
@@ -74,7 +74,7 @@ def _list_names(port: BrokerPort, request: ReadNames, done: Respond[NamePage]) -
         numbered = enumerate(port.options.jetstream.mirror, 1)
     page, room = NamePage(names=[], after=0), port.max_payload // 2
     for number, name in numbered:
-        if number > request.after and (request.kind != "channels" or _is_served(port, name)):
+        if number > request.after and _is_listed(port, request.kind, name):
             room -= len(json.dumps(name)) + len(", ")
             if room < 0 and page.names:
                 page.after = number - 1
@@ -82,6 +82,12 @@ def _list_names(port: BrokerPort, request: ReadNames, done: Respond[NamePage]) -
             page.names.append(name)
         yield
     done(page)
+
+
+def _is_listed(port: BrokerPort, kind: NameKind, name: str) -> bool:
+    if kind == "outboxes":
+        return name.startswith(OUTBOX_PREFIX) and port.backlog(name) > 0
+    return kind != "channels" or _is_served(port, name)
 
 
 def _positions(state: State) -> Iterator[tuple[int, int, int | None]]:

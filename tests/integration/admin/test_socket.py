@@ -65,6 +65,7 @@ EXAMPLES = {
     "jetstream status": ("", "no JetStream mirror or source is configured"),
     "jetstream verify": ("orders", "no JetStream mirror or source is configured"),
     "jetstream move-durable": ("orders billing --yes", "no JetStream mirror or source is configured"),
+    "jetstream move-publishers": ("orders --yes", "no JetStream mirror or source is configured"),
     "cluster peers": ("", "LOG_LAG"),
     "cluster add": ("a", "was already a member"),
     "cluster remove": ("a --dry-run", "Dry run"),
