@@ -46,7 +46,7 @@ class RepublishMessages(Request[Republished]):
 
 
 class CheckRepublish(Request[str]):
-    """Requests the reason why a copy of messages `first` to `last` to `target` would not fit on disk, or ""."""
+    """Requests the reason why a copy of messages `first` to `last` to `target` would be refused, or ""."""
 
     verb = "read.messages.copy"
     channel: Text

@@ -25,7 +25,7 @@ from server.broker.limits import protection
 from server.broker.requests import marks
 from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity
-from server.extensions.jetstream import consumer_plans, frames, position
+from server.extensions.jetstream import binding, consumer_plans, frames, position
 from server.extensions.jetstream.status import Losses
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
@@ -57,6 +57,7 @@ from store.lmdb.digest_file import DigestFile, DigestRecorder
 from store.lmdb.layout import Record
 from store.lmdb.reading.scrub import Damage, ScrubPosition
 from store.machine import closed_connections, subscribers
+from store.machine.extension_state import PUBLISHERS_KEY
 from store.machine.state import Channel, QueueGroup, State
 from store.original.target import find_or_create
 from store.sql import pending, rows, rows_pb2
@@ -403,6 +404,9 @@ SAMPLES = {
         ),
         lambda it: {position.POSITION_KEY: it.encode()},
         lambda parts: position.position_in(parts, "EVENTS"),
+    ),
+    "jetstream.publishers": Sample(
+        (binding.CLOSED, binding.SOURCED), lambda it: {PUBLISHERS_KEY: b" ".join(it)}, decode=None
     ),
     "mirrored message": single(
         frames.HeaderStamp(7, 99),

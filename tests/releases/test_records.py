@@ -35,6 +35,7 @@ UNRELEASED: dict[str, Parts] = {
         b"\xfb\x00\x00\x00\x01\x00\x00\x00\x9c\xd4\xe3\x98STANBKUP"
     },
     "stan-accounts.json": {"stan-accounts.json": b'{"accounts": ["$G"]}\n'},
+    "jetstream.publishers": {"jetstream.publishers": b"closed source"},
     "backup attempt": {
         "backup-attempt.json": b'{"store": "0123456789abcdef0123456789abcdef", "first": "1970-01-02T00:00:00Z", '
         b'"piped": "1970-01-02T00:00:00Z"}\n'

@@ -110,7 +110,7 @@ def test_channel_with_a_moved_durable_moves_only_to_an_upgraded_group(former: Re
             move_durable(app)
             refused = app.admin("channels", "move", "orders", "--to", "us")
             assert refused.status == 1, refused
-            assert "its moved durables need feature level 7" in refused.err
+            assert "its moved durables or publishers need feature level 7" in refused.err
             assert app.publish("orders", "second") == ""
 
             restart(recipient, None)

@@ -80,12 +80,18 @@ def handlers(port: BrokerPort) -> Handlers:
         channel = port.admin.channel(request.channel)
         _check_name(port, request.target)
         port.destinations.resolve(request.target, "", b"")
+        if port.refuses_publishes(request.target):
+            raise RequestError(_closed_target(request.target), field="target", value=request.target)
         first, last = max(request.first, port.first_unexpired(channel)), _last(channel, request.last)
         # The channel's average size can be far too high for a part of it, so such a copy is checked while it runs.
         is_whole = first == port.first_unexpired(channel) and channel.last_seq - last <= channel.count * NEWER_SHARE
         if is_whole and (text := _copy_shortage(port, request)):
             raise RequestError(text, field="target", value=request.target)
         Republisher(port, running, channel, first, last, request.target, done).start()
+
+    def check(request: CheckRepublish, done: Respond[str]) -> None:
+        is_closed = port.refuses_publishes(request.target)
+        done(_closed_target(request.target) if is_closed else _copy_shortage(port, request))
 
     def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:
         channel = port.admin.channel(request.channel)
@@ -123,7 +129,7 @@ def handlers(port: BrokerPort) -> Handlers:
     port.shell.at_end(end)
     return {
         RepublishMessages: copy,
-        CheckRepublish: lambda request, done: done(_copy_shortage(port, request)),
+        CheckRepublish: check,
         ReplayDeadLetters: replay,
         ProbeTarget: partial(_probe, port),
         ReadDeadLetterSettings: settings,
@@ -132,6 +138,10 @@ def handlers(port: BrokerPort) -> Handlers:
 
 def _last(channel: Channel, wanted: int | None) -> int:
     return channel.deliverable_seq if wanted is None else min(wanted, channel.deliverable_seq)
+
+
+def _closed_target(name: str) -> str:
+    return f"the publishers of channel {format_value(name)} have moved to JetStream: publish to its stream instead"
 
 
 def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish) -> str:
@@ -153,7 +163,10 @@ def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish
 
 def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
     async def run() -> None:
-        done(await port.destinations.unreachable_reason(request.target))
+        if port.refuses_publishes(request.target):
+            done(responses.PUBLISHERS_MOVED)
+        else:
+            done(await port.destinations.unreachable_reason(request.target))
 
     _check_name(port, request.target)
     port.shell.start(run, f"Probing channel {format_value(request.target)}", retry_s=None)

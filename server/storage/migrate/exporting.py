@@ -39,6 +39,7 @@ from store.files.system import sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
 from store.lmdb.environment import DATA_FILE
 from store.machine import clients
+from store.machine.extension_state import PUBLISHERS_KEY
 from store.machine.state import Channel, Client, ClientSubjects, QueueGroup, State, Subscription
 from store.original import export
 from store.original.original_pb2 import ChannelSnapshot, Message, RaftSnapshot, ServerInfo
@@ -275,8 +276,7 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
         yield "it has moved or is moving: list it in store_limits.channels of exactly one server"
     if name.startswith(OUTBOX_PREFIX) and channel.count:
         yield "its messages will not be forwarded to the other cluster group"
-    if any(key.startswith("jetstream.") for key in channel.extension_state):
-        yield "left out: the position of its JetStream mirror or source"
+    yield from _jetstream_differences(channel)
     subscriptions = [state.subscriptions[key] for key in channel.subscription_ids]
     groups = [state.groups[key] for key in channel.group_ids]
     if (
@@ -294,6 +294,13 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
     for durable in state.consumers_of(channel):
         if durable.moved is not None:
             yield _moved_note(durable, durable.moved)
+
+
+def _jetstream_differences(channel: Channel) -> Iterator[str]:
+    if any(key.startswith("jetstream.") for key in channel.extension_state):
+        yield "left out: the position of its JetStream mirror or source"
+    if PUBLISHERS_KEY in channel.extension_state:
+        yield "its publishers have moved to JetStream, but the original accepts publishes, and does not read the stream"
 
 
 def _moved_note(durable: Subscription | QueueGroup, mark: MoveMark) -> str:

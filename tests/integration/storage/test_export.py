@@ -10,7 +10,7 @@ import pytest
 from server.errors import DataError
 from server.protocol import stan_pb2 as pb
 from server.storage.migrate import exporting
-from store.entries.operations import CloseSubscription, MarkDurable, MoveMark, SetDelays
+from store.entries.operations import CloseSubscription, MarkDurable, MoveMark, SetDelays, SetPublishers
 from store.original.stored import read_snapshot
 from tests.conformance.steps import settle
 from tests.support.clients.jetstream import Application
@@ -163,6 +163,13 @@ def test_moved_durables_are_named_in_the_report(group, name):
     (note,) = exporting._differences(machine.state, machine.state.channels["foo"])
     assert note.startswith(f"the moved durable {name} is exported as an offline one")
     assert 'consumer "c" of stream "s"' in note
+
+
+@pytest.mark.spec("O1375")
+def test_channel_whose_publishers_have_moved_is_named_in_the_report():
+    machine = Machine(*SETUP, SetPublishers(1, b"source"))
+    notes = exporting._differences(machine.state, machine.state.channels["foo"])
+    assert any("the original accepts publishes" in note for note in notes)
 
 
 @pytest.mark.spec("O893")

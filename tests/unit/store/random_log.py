@@ -33,6 +33,7 @@ from store.entries.operations import (
     SetExtensionState,
     SetLimits,
     SetMark,
+    SetPublishers,
     Unsubscribe,
 )
 from store.machine import channel_moves
@@ -109,12 +110,15 @@ class RandomLog:
         return operation
 
     def extension_state(self) -> list[Operation]:
-        """Sometimes set or remove a value of a channel, or record closed connections."""
+        """Sometimes set or remove a value of a channel, move its publishers, or record closed connections."""
         random = Random(f"{len(self.entries)} {self.machine.state.next_subscription_id}")  # as in `counts`
         channel_id = random.choice([*self.machine.state.channels_by_id, 99])
         operation = SetExtensionState(channel_id, random.choice(("k", "kept.l")), random.randbytes(random.randrange(3)))
         operations: list[Operation] = [operation] * (random.random() < 0.4)
-        return operations + [RecordClosedConnections(random.randbytes(400))] * (random.random() < 0.1)
+        operations += [RecordClosedConnections(random.randbytes(400))] * (random.random() < 0.1)
+        if random.random() < 0.1:
+            operations.append(SetPublishers(channel_id, random.choice((b"closed", b"source", b""))))
+        return operations
 
     def delays(self) -> list[Operation]:
         """Generate operations that set or remove redelivery delays, and that choose active queue members."""
