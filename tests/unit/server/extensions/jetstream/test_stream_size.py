@@ -86,3 +86,20 @@ def test_stream_keeps_every_message_that_the_channel_keeps(seed: int) -> None:
         trim(stream, limit)
         assert len(stream) >= len(channel)
     assert 0 < limit <= size.stepped(size.count_max) + size.step
+
+
+@pytest.mark.spec("O1341")
+@pytest.mark.parametrize(
+    ("limit", "content", "attempts"),
+    [
+        (-1, Chunk(5, 700), []),
+        (-1, Chunk(5, 720), [1000, 900, 800]),
+        (-1, Chunk(5, 850), [1000, 900]),
+        (-1, Chunk(5, 5000), [5100, 5000]),  # its publishers have outrun the first limit
+        (800, Chunk(15, 800), [1100, 1000]),
+        (1300, Chunk(1, 800), []),
+        (500, Chunk(5, 500), [-1]),
+    ],
+)
+def test_stream_without_a_mirror_gets_no_limit_that_evicts(limit: int, content: Chunk, attempts: list[int]) -> None:
+    assert SIZE.harmless_limits(limit, content) == attempts

@@ -8,7 +8,7 @@ from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.replicas import Replicas
 from server.extensions.jetstream.stream_size import SizeRule
-from server.extensions.jetstream.streams import Destination, Info, growth_of, limit_changes
+from server.extensions.jetstream.streams import Destination, Info, growth_of, limit_changes, raised_limits
 
 LIMITS = EffectiveLimits(0, 10, 1000, 1, 0)
 CREATED = {"stan.channel": "a.b", "stan.max_msgs": "10", "stan.max_bytes": "-1", "stan.max_age": "100000000"}
@@ -62,3 +62,16 @@ def test_backlog_needs_disk_space_only_up_to_the_limits_of_its_stream(changes, g
     config = {"storage": "file", "retention": "limits", "max_msgs": -1, "max_bytes": 10_000} | changes
     size = SizeRule(channel_bytes=400, overhead=50, count_max=20)
     assert growth_of({"config": config, "state": {"messages": 5, "bytes": 500}}, size, 10, 100) == growth
+
+
+@pytest.mark.spec("O1341")
+@pytest.mark.parametrize(
+    ("max_msgs", "max_age_ns", "changes"),
+    [(5, 1, {}), (20, 10**9, {"max_msgs": 20, "max_age": 10**9}), (0, 0, {"max_msgs": -1, "max_age": 0})],
+)
+def test_limits_behind_a_source_only_rise(max_msgs: int, max_age_ns: int, changes: dict[str, int]) -> None:
+    limits = EffectiveLimits(0, max_msgs, 1000, max_age_ns, 0)
+    unlimited = info(max_msgs=-1, max_age=0, metadata=CREATED | {"stan.max_msgs": "-1", "stan.max_age": "0"})
+    assert raised_limits(info(), limits) == changes
+    assert raised_limits(unlimited, limits) == {}
+    assert raised_limits(info(max_msgs=7, max_age=10**8 + 1), limits) == {}, "the operator has set these"
