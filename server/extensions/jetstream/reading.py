@@ -195,8 +195,8 @@ class ConsumerReader:
         return deliveries.is_ready
 
     def put_back(self, messages: list[StreamMessage]) -> None:
-        """Have the next `read` return `messages`, which the last one has just returned."""
-        self.deliveries.messages = messages
+        """Have the next `read` begin with `messages`, which are the end of what the last one has returned."""
+        self.deliveries.messages[:0] = messages
 
     async def read(self, *, prefetch: bool = True) -> list[StreamMessage]:
         """Return the next messages, or an empty list about once a second while there are none.

@@ -51,13 +51,12 @@ def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp
         old.settled("late", 4)
         for name in ("late", "back"):
             new.write(name, "x")
-        assert old.copied("late", 5) == old.copied("raced", 3) == (["1", "2", "3", "4", "x"], [])
+        assert old.copied("late", 5) == old.copied("raced", 5) == (["1", "2", "3", "4", "x"], [])
         assert payloads(new, "late") == "1 2 3 4 x"
-        assert old.copied("again", 3) == (["3", "4", "x"], [])
-        lost = {name: (row["lost"], row["unmirrored"]) for name, row in old.statuses().items() if row.get("lost")}
-        assert lost == {"raced": (2, [[3, 4]]), "again": (2, [[1, 2]])}
-        assert "became the source; channel sequences: 3 to 4" in old.admin("jetstream", "status").err
-        server.wait_for_log('Stream "raced" is missing messages 3 to 4 of channel "raced"')
+        assert old.copied("again", 5) == (["3", "4", "x"], [])
+        assert payloads(new, "raced") == payloads(new, "again") == "1 2 x 3 4"
+        assert not any(row.get("lost") for row in old.statuses().values())
+        server.wait_for_log('Appended 2 messages of channel "raced" to stream "raced"')
         trouble(old, "a-b", 'the stream mirrors channel "a.b"')
         assert old.copied("other", 2) == (["1", "2"], [])
         server.wait_for_log('so its source copies the messages of that channel to channel "other"')
@@ -75,12 +74,12 @@ def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp
             old.publish(name, "z")
         old.settled("back", 4)
         assert payloads(new, "back") == "1 2 x overlooked"
-        status = old.settled("raced", 4)
-        assert (payloads(new, "raced"), status["offset"], status["unmirrored"]) == ("1 2 x z", -2, [[3, 4]])
+        old.settled("raced", 6)
+        assert payloads(new, "raced") == "1 2 x 3 4 z"
         done = old.admin("jetstream", "verify", "back")
         assert (done.status, "not compared" in done.out, "equal from sequence 4" in done.out) == (0, True, True)
         assert old.admin("jetstream", "verify", "raced", "--json").document["equal"] == 1
-        trouble(old, "late", 'run the source "late=late" until its lag is 0')
+        trouble(old, "late", "move-publishers late")
         trouble(old, "few", 'stream: "few"')
         old.settled("restored", 3)
         server.stop()
@@ -88,8 +87,8 @@ def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp
         new.api("STREAM.PURGE.back")
         settings("late", "back")
         server.start()
-        assert old.copied("late", 6) == (["1", "2", "3", "4", "x", "z", "y"], [])
-        assert old.statuses()["late"]["unmirrored"] == [[6, 6]]
+        assert old.copied("late", 7) == (["1", "2", "3", "4", "x", "z", "y"], [])
+        assert payloads(new, "late") == "1 2 3 4 x y z"
         assert old.copied("back", 4) == (["1", "2", "x", "overlooked"], [])
         server.stop()
 

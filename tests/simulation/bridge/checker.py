@@ -2,8 +2,8 @@
 
 Every payload is unique. A message counts as acknowledged once it is committed, whether or not its PubAck arrives.
 
-- `unreported`: in a clean status, every earlier message has been copied, is listed as lost, or is covered by the lag.
-  Losses under an earlier offset are matched by their number.
+- `unreported`: in a clean status, every earlier message has been copied, is listed as lost, or is covered by the lag
+  or by what a source has yet to append. Losses under an earlier offset are matched by their number.
 - `duplicate`: no message is in the stream twice, or in the channel twice.
 - `foreign`, `misrouted`: the stream has no messages of another cluster, and no other JetStream has any of this one.
 - `edited`: once a source has attached, the server neither changes the stream's limits nor removes its messages.
@@ -273,7 +273,8 @@ class Checker:
         unlisted = row.lost - sum(last + 1 - first for one in (*ranges, row.unmirrored, deleted) for first, last in one)
         unnamed += shifted[len(lost_to) + unlisted :]
         is_cut = any(len(one) == RANGES_MAX for one in (*ranges, row.unmirrored, deleted))
-        if len(absent) + len(uncopied) > row.lost + row.lag or (len(unnamed) > row.lag and not is_cut):
+        pending = row.lag + row.appending
+        if len(absent) + len(uncopied) > row.lost + pending or (len(unnamed) > pending and not is_cut):
             _forbid("unreported", f"the status ({row}) omits missing messages", unnamed or absent + uncopied)
 
     def check_comparison(self, summary: Summary, messages: list[Message], time: float) -> None:

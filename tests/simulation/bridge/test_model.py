@@ -37,6 +37,7 @@ def requests(random: Random, model: Model, name: str) -> Iterator[Packet]:
         choices = (
             *[Packet(name, headers=f"NATS/1.0\r\nNats-Expected-Last-{expected}\r\n\r\n".encode())] * 4,
             *[Packet(name, data=b"%d" % number)] * 4,
+            *[Packet(name, headers=b"NATS/1.0\r\nNats-Msg-Id: %d\r\n\r\n" % (number % 3))] * 2,
             *[api(f"STREAM.CREATE.{name}", **config)] * 2,
             api(f"STREAM.UPDATE.{name}", **config),
             api(f"STREAM.PURGE.{name}", seq=seq),

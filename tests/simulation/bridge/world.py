@@ -171,7 +171,7 @@ class World(Simulation):
         """Turn the mirror into a source, or the reverse. As the manual requires, a source must first have no lag."""
         self.has_applications = False
         row = self.status() if self.is_source else NO_ROW
-        if NAME in self.site.model.streams and row and not (row.trouble or row.lag):
+        if NAME in self.site.model.streams and row and not (row.trouble or row.lag or row.appending):
             self.counts["reversals"] += 1
             self.restart(MIRROR if self.is_source else SOURCE)
         self.has_applications = self.is_source
@@ -267,6 +267,6 @@ class World(Simulation):
             row = self.status()
             if row and "another publisher" in row.trouble and self.counts["reversals"] and not self.is_source:
                 self.restart(SOURCE)
-            return f"the status is {row}" if row is None or row.trouble or row.lag else ""
+            return f"the status is {row}" if row is None or row.trouble or row.lag or row.appending else ""
 
         self.settle(unrest)
