@@ -8,6 +8,9 @@ OUTBOX_PREFIX = "_STAN.outbox."
 """Name prefix of the internal channels that hold messages for other cluster groups. The name of the sending cluster
 group, a dot and the name of the target channel follow it."""
 
+POSITION_CHANNEL_PREFIX = "_STAN.source."
+"""Name prefix of the internal channels that store the positions of sources. The source's channel follows it."""
+
 DEFAULT_DISCOVER_PREFIX = "_STAN.discover"
 
 ORIGINAL_PING = b"\x0a\x00"

@@ -27,12 +27,10 @@ from server.extensions.jetstream.status import BINDING_KEY
 from server.extensions.jetstream.stream_view import state_of, stored_message
 from server.extensions.jetstream.streams import Info
 from server.extensions.port import BrokerPort
+from server.protocol.subjects import POSITION_CHANNEL_PREFIX
 from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
-
-POSITION_CHANNEL_PREFIX: Final = "_STAN.source."
-"""Name prefix of the internal channels. The name of the source's channel follows it."""
 
 COMPARED: Final = 64
 """How many of a channel's newest messages are matched against the stream to reconstruct an expired position."""

@@ -62,6 +62,7 @@ EXAMPLES = {
     "channels discard": ("orders --in eu --yes", "does not belong to a cluster group"),
     "groups ls": ("", "has no cluster groups"),
     "groups balance": ("--dry-run", "has no cluster groups"),
+    "jetstream progress": ("", "no stream"),
     "jetstream status": ("", "no JetStream mirror or source is configured"),
     "jetstream verify": ("orders", "no JetStream mirror or source is configured"),
     "jetstream move-durable": ("orders billing --yes", "no JetStream mirror or source is configured"),

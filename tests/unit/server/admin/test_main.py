@@ -22,6 +22,7 @@ READING = {
     "durables ls",
     "groups ls",
     "jetstream key",
+    "jetstream progress",
     "jetstream status",
     "jetstream verify",
     "manual",

@@ -1,0 +1,215 @@
+"""The `stan-admin jetstream progress` command, which shows what is left of a migration to JetStream (O1350)."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+import typer
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from server.admin.access.connection import ClusterAddress, Groups, with_connection_options
+from server.admin.access.data_requests import DataLink, find_servers, run_linked
+from server.admin.jetstream.progress_rows import DONE, ERROR, Commands, Listing, Row, rows_of, with_left
+from server.admin.jetstream.status import check_servers, describe_server
+from server.admin.terminal.columns import ALARMING, Column, Columns, short
+from server.admin.terminal.output import AsJson, clean, counted, fail, show, warn
+from server.config.channel_limits import PATTERN_ALLOWED, is_pattern
+from server.config.units import quote
+from server.errors import ServerError
+from server.nats.address import parse
+from server.protocol.data_requests import ServerInfo
+from server.protocol.error_codes import ErrorCode, RefusedError
+from server.protocol.migration_requests import ReadMigration
+
+OLD_LEADER: Final = (
+    "the leader runs a release before 0.16.0, which cannot report the progress of a migration:"
+    " upgrade all nodes first (`stan-admin manual upgrade`)"
+)
+
+
+@with_connection_options
+def progress(
+    address: ClusterAddress,
+    is_all: Annotated[bool, typer.Option("--all", help="Also list the channels and durables that are done.")] = False,
+    leave: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="PATTERN",
+            help="Channels that are left behind on purpose, with their durables. Repeat the option for several.",
+        ),
+    ] = None,
+    groups: Groups = "",
+    as_json: AsJson = False,
+) -> None:
+    """Show what is left of the migration, and whether it is safe to finish.
+
+    It checks every channel and durable against JetStream, and lists those that need something, with the next step. LAG
+    is the number of messages that are outstanding on the side that is in use. The JSON output always has all rows.
+
+    The exit status is 0 only if no STAN client is connected, every durable has moved and its consumer exists, and every
+    channel has a source. A channel that receives dead letters needs only a complete mirror. Warnings do not count.
+    """
+    for pattern in leave or ():
+        if not is_pattern(pattern):
+            fail(f"--leave cannot be {quote(pattern)}, allowed: {PATTERN_ALLOWED}", status=2)
+
+    report = run_linked(
+        address, lambda data: collect(data, groups.replace(",", " ").split(), leave or (), commands_for(address))
+    )
+    show(report.document(), as_json=as_json, render=lambda: render(report, is_all=is_all), wraps=False)
+    for error in report.errors:
+        warn(error)
+    if not report.is_finished:
+        raise typer.Exit(1)
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """The result of `jetstream progress`."""
+
+    rows: Sequence[Row]
+    client_count: int
+    errors: Sequence[str]
+    """The reasons why `rows` may be incomplete."""
+
+    @property
+    def is_finished(self) -> bool:
+        return not self.errors and not any(row.blocks for row in self.rows)
+
+    def states(self, kind: str) -> dict[str, int]:
+        """Return the number of rows of this kind in each state, the most frequent first."""
+        return dict(Counter(row.state for row in self.rows if row.kind == kind).most_common())
+
+    def document(self) -> dict[str, object]:
+        totals = {"channels": self.states("channel"), "durables": self.states("durable"), "clients": self.client_count}
+        return {"is_finished": self.is_finished, "totals": totals, "errors": self.errors, "rows": self.rows}
+
+
+def commands_for(address: ClusterAddress) -> Commands:
+    """Return the formatter of commands for the same cluster. They omit credentials, including those in a URL."""
+    default = ClusterAddress()
+    server: tuple[str, ...] = ()
+    if address.is_local:
+        server = ("--server", address.server)
+    elif address.server != default.server and address.server_config is None:
+        server = ("--server", ",".join(parse(url).url for url in address.urls))
+    cluster = () if address.cluster_id == default.cluster_id else ("--cluster", address.cluster_id)
+    return Commands(server, cluster)
+
+
+async def collect(data: DataLink, groups: Collection[str], leave: Sequence[str], commands: Commands) -> Progress:
+    """Check every server. `groups` are the cluster groups that the user expects, if any. Raises ServerError."""
+    servers, silent = await find_servers(data, groups)
+    errors: list[str] = []
+
+    async def read(server: ServerInfo) -> Listing:
+        try:
+            return await read_listing(data, server)
+        except ServerError as error:
+            if not server.is_partitioned:
+                raise
+            errors.append(f"{describe_server(server)}: {error}")
+            return Listing()
+
+    # The mirrors are checked last, so that a lag of 0 covers what a client has caused just before it disconnected.
+    listings = await asyncio.gather(*map(read, servers))
+    status = await check_servers(data, servers, silent)
+    errors += status.errors
+
+    rows = rows_of(listings, status.rows, status.channels, commands)
+    try:
+        rows = with_left(rows, leave)
+    except ServerError as error:
+        if not errors:
+            raise
+        errors.append(str(error))  # the pattern may be meant for a server that has not answered
+
+    # With partitioning, a client is registered with every server.
+    return Progress(rows, max(listing.client_count for listing in listings), errors)
+
+
+async def read_listing(data: DataLink, server: ServerInfo) -> Listing:
+    listing = Listing(server.group)
+    request = ReadMigration(server=server.name)
+    while True:
+        try:
+            page = await data.request(request)
+        except RefusedError as error:
+            if error.code == ErrorCode.UNKNOWN_REQUEST:
+                raise ServerError(OLD_LEADER) from error
+            raise
+        listing.channels += page.channels
+        listing.durables += page.durables
+        if page.client_count > listing.client_count:
+            listing.client_count = page.client_count
+            listing.clients = page.clients
+        if not page.is_cut:
+            return listing
+
+        positions = [(channel.id, 0) for channel in page.channels]
+        positions += ((durable.channel_id, durable.id) for durable in page.durables)
+        after_channel, after_durable = max(positions)
+        request = ReadMigration(server=server.name, after_channel=after_channel, after_durable=after_durable)
+
+
+def render(report: Progress, *, is_all: bool) -> Group:
+    rows = [row for row in report.rows if is_all or row.state != DONE]
+    lines = [f"warning: {_name(row)}: {warning}" for row in report.rows for warning in row.warnings]
+    lines += (_total(report, "channel"), _total(report, "durable"), counted(report.client_count, "STAN client"))
+    lines.append("It is safe to finish the migration." if report.is_finished else "The migration is not finished.")
+
+    parts: list[RenderableType] = [table(rows), ""] if rows else []
+    return Group(*parts, *(Text(clean(line)) for line in lines))
+
+
+def _name(row: Row) -> str:
+    channel = f"channel {quote(row.channel)}"
+    return f"durable {quote(_durable_cell(row))} of {channel}" if row.durable else channel
+
+
+def _total(report: Progress, kind: str) -> str:
+    states = report.states(kind)
+    total = counted(sum(states.values()), kind)
+    details = ", ".join(f"{count:,} {state}" for state, count in states.items())
+    return f"{total}: {details}" if details else total
+
+
+def table(rows: Sequence[Row]) -> Columns:
+    """Return a table of `rows`. It has the column GROUP only if a row needs it."""
+    columns = [
+        (Column("CHANNEL"), [row.channel or "-" for row in rows]),
+        (Column("DURABLE"), [_durable_cell(row) for row in rows]),
+        (Column("STATE"), [row.state for row in rows]),
+        (Column("STREAM/CONSUMER"), [_stream_cell(row) for row in rows]),
+        (Column("LAG", is_number=True), ["-" if row.lag is None else short(row.lag) for row in rows]),
+        (Column("NEXT"), [_next_cell(row) for row in rows]),
+    ]
+    if any(row.cluster_group for row in rows):
+        columns.insert(1, (Column("GROUP"), [row.cluster_group or "-" for row in rows]))
+    return Columns(
+        [column for column, _ in columns],
+        list(zip(*(cells for _, cells in columns), strict=True)),
+        row_styles={number: ALARMING for number, row in enumerate(rows) if row.state in (ERROR, "consumer missing")},
+    )
+
+
+def _durable_cell(row: Row) -> str:
+    if row.queue_group:
+        return f"{row.durable}:{row.queue_group}"
+    return row.durable or "-"
+
+
+def _stream_cell(row: Row) -> str:
+    if row.consumer:
+        return f"{row.stream}/{row.consumer}"
+    return row.stream or "-"
+
+
+def _next_cell(row: Row) -> str:
+    """Return the command, followed by the note as a shell comment."""
+    if row.next and row.note:
+        return f"{row.next}  # {row.note}"
+    return row.next or row.note

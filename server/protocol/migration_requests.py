@@ -1,0 +1,64 @@
+"""The data API's request for what a migration to JetStream must not leave behind. Field names are JSON keys. Pure."""
+
+from server.protocol.data_api import Number, Reply, Request, Text
+
+
+class MigratingChannel(Reply):
+    """A channel that the server stores."""
+
+    name: str
+    id: int
+    messages: int
+    receives_dead_letters: bool = False
+    trouble: str = ""
+    """Why the server cannot answer for the channel, or ""."""
+
+
+class MigratingDurable(Reply):
+    """A durable and its JetStream consumer. `client` is set for a plain subscription, and `group` for a queue group."""
+
+    channel: str
+    channel_id: int
+    id: int
+    durable: str
+    client: str
+    group: str
+    is_online: bool
+    backlog: int
+    """The number of stored messages that the durable itself has not acknowledged."""
+    is_moved: bool
+    stream: str = ""
+    consumer: str = ""
+    """The consumer in the durable's mark. For a durable that has not moved, one that exists nevertheless, or ""."""
+    consumer_lag: int | None = None
+    """The number of messages that a moved durable's consumer has not acknowledged, or None if that is unknown."""
+    dropped: int = 0
+    """A lower bound on the messages that the stream has removed before their delivery, as this leader has seen it."""
+    problem_kind: str = ""
+    problem: str = ""
+    """What is wrong with a moved durable's consumer. It is "" only if a check has just found nothing."""
+
+
+class MigrationPage(Reply):
+    """Channels in the order of their IDs, and their durables. If `is_cut` is set, more may follow."""
+
+    channels: list[MigratingChannel]
+    durables: list[MigratingDurable]
+    is_cut: bool
+    client_count: int
+    clients: list[str]
+    """The IDs of the first few connected clients."""
+
+
+class ReadMigration(Request[MigrationPage]):
+    """Requests the channels and durables, and checks the durables' consumers against JetStream.
+
+    Each channel is followed by its durables. The page starts after the durable `after_durable` of the channel
+    `after_channel`, or after that channel itself if `after_durable` is 0.
+    """
+
+    verb = "read.jetstream.migration"
+    server: Text | None = None
+    """With partitioning, the name of the only server that replies. See `ServerInfo`."""
+    after_channel: Number = 0
+    after_durable: Number = 0

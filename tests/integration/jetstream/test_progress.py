@@ -1,0 +1,82 @@
+"""`stan-admin jetstream progress` leads to the end of a migration, and notices what breaks afterwards."""
+
+import asyncio
+import json
+import shlex
+
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from tests.support.clients.jetstream import Application, configure, jetstream_in
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import ServerProcess
+
+LEAVE = ("--leave", "scratch")
+
+
+def progress(app, *words):
+    """Return the exit status, and the rows by the name of their durable or else their channel."""
+    done = app.admin("jetstream", "progress", "--json", *words)
+    report = json.loads(done.out)
+    assert report["is_finished"] == (done.status == 0)
+    return done.status, {row["durable"] or row["channel"]: row for row in report["rows"]}
+
+
+def follow(row):
+    done = in_process(*shlex.split(row["next"])[1:], "--yes")
+    assert done.status == 0, done
+
+
+async def run_old_application(app, **names):
+    """Subscribe without acknowledging anything, and return the rows that `progress` has meanwhile."""
+    async with await RawClient.connect(app.url, "worker") as client:
+        await client.subscribe("orders", start=pb.First, auto_ack=False, **names)
+        _status, rows = await asyncio.to_thread(progress, app)
+        await client.close()
+    return rows
+
+
+@pytest.mark.spec("O1350", "O1351")
+def test_the_suggested_commands_finish_a_migration(tmp_path):
+    limits = 'store_limits { max_deliveries: 9, dead_letters: "dead.{channel}" }'
+    options = configure(tmp_path / "stan.conf", ["orders"], jetstream='mirror: ["dead.>"]', streaming=limits)
+    with jetstream_in(tmp_path) as nats:
+        app = Application(nats.url)
+        app.create("orders", "1", "2", "3", max_msgs=5)
+        with ServerProcess(nats_url=nats.url, options=options):
+            for channel in ("dead.orders", "scratch"):
+                app.publish(channel, "1")
+            app.settled("orders", 3)
+            app.settled("dead.orders", 1)
+            rows = asyncio.run(run_old_application(app, durable_name="billing"))
+            assert {name: (row["state"], row["lag"]) for name, row in rows.items()} == {
+                "dead.orders": ("done", 0),
+                "orders": ("done", 0),
+                "billing": ("not moved", 3),
+                "scratch": ("no stream", 1),
+                "": ("connected", None),
+            }
+
+            follow(rows["billing"])
+            assert progress(app)[0] == 1
+            status, rows = progress(app, *LEAVE)
+            assert (status, rows["billing"]["lag"], rows["scratch"]["state"]) == (0, 3, "left")
+            assert "orders/billing" not in app.admin("jetstream", "progress").out
+            assert "orders/billing" in app.admin("jetstream", "progress", "--all").out
+
+            # The command checks at once, instead of relying on the leader's periodic check.
+            app.api("CONSUMER.DELETE.orders.billing")
+            status, rows = progress(app, *LEAVE)
+            assert (status, rows["billing"]["state"]) == (1, "consumer missing")
+            follow(rows["billing"])
+
+            for last in (5, 7):  # in steps, so that the source misses nothing
+                app.write("orders", "x", "y")
+                app.settled("orders", last)
+            done = app.admin("jetstream", "progress", *LEAVE)
+            assert done.status == 0
+            assert "has removed at least 2 messages before their delivery" in done.out
+
+            rows = asyncio.run(run_old_application(app, durable_name="billing"))
+            assert (rows["billing"]["state"], rows["billing"]["consumer"]) == ("both", "billing")

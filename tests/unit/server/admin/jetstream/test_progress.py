@@ -1,0 +1,153 @@
+"""The rows and the verdict that `stan-admin jetstream progress` derives from the servers' replies."""
+
+import asyncio
+
+import pytest
+
+from server.admin.access.connection import ClusterAddress
+from server.admin.jetstream import progress
+from server.admin.jetstream.progress import OLD_LEADER, Progress, commands_for
+from server.admin.jetstream.progress_rows import Commands, Listing, rows_of, with_left
+from server.errors import ServerError
+from server.protocol.bridge_status import BridgeStatus
+from server.protocol.data_requests import NamePage, ServerInfo
+from server.protocol.error_codes import ErrorCode, RefusedError
+from server.protocol.group_requests import GroupInfo, ReadGroup
+from server.protocol.migration_requests import MigratingChannel, MigratingDurable, MigrationPage, ReadMigration
+
+pytestmark = pytest.mark.spec("O1350")
+
+SOURCE = {"direction": "from"}
+DEAD = {"receives_dead_letters": True}
+MOVED = {"is_moved": True, "stream": "A", "consumer": "d", "consumer_lag": 9}
+INSPECT = "stan-admin jetstream status"
+SWITCH = "stan-admin jetstream move-publishers a"
+MOVE = "stan-admin jetstream move-durable a d --client c"
+
+
+def channel(**fields):
+    return MigratingChannel(**{"name": "a", "id": 1, "messages": 5} | fields)
+
+
+def copy(**fields):
+    default = {"channel": "a", "stream": "A", "direction": "to", "last_sequence": 0, "lag": 0, "trouble": ""}
+    return BridgeStatus(**default | fields)
+
+
+def durable(**fields):
+    names = {"channel": "a", "channel_id": 1, "id": 1, "durable": "d", "client": "c", "group": ""}
+    return MigratingDurable(**names | {"is_online": False, "backlog": 3, "is_moved": False} | fields)
+
+
+def rows(channels=(), durables=(), statuses=(), served=(), **clients):
+    return rows_of([Listing("", list(channels), list(durables), **clients)], statuses, served, Commands())
+
+
+@pytest.mark.parametrize(
+    ("stored", "status", "expected"),
+    [
+        ({}, None, ("no stream", 5, "")),
+        ({"messages": 0}, None, ("no stream", 0, "")),
+        (DEAD, None, ("no stream", 5, "")),
+        ({}, {}, ("mirrored", 0, SWITCH)),
+        ({}, {"lost": 2}, ("mirrored", 0, SWITCH)),
+        (DEAD, {}, ("done", 0, "")),
+        (DEAD, {"lag": 1}, ("mirrored", 1, INSPECT)),
+        (DEAD, {"lost": 1}, ("lost", 0, INSPECT)),
+        (DEAD, {"trouble": "not checked"}, ("error", 0, INSPECT)),
+        ({}, {"phase": "closed", "lag": 2}, ("switching", 2, SWITCH)),
+        ({}, SOURCE | {"phase": "source", "appending": 4}, ("switching", 4, SWITCH)),
+        ({}, SOURCE | {"appending": 4}, ("switching", 4, INSPECT)),
+        ({}, SOURCE | {"phase": "source", "lag": 7}, ("done", 7, "")),
+        ({}, SOURCE | {"lost": 1}, ("lost", 0, INSPECT)),
+        ({}, SOURCE | {"trouble": "down", "lag": None}, ("error", None, INSPECT)),
+        ({"trouble": "moving"}, SOURCE, ("error", 5, "stan-admin status")),
+        ({"name": "_STAN.outbox.eu.a"}, None, ("outbox", 5, "stan-admin status")),
+    ],
+)
+def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
+    (row,) = rows([channel(**stored)], statuses=[] if status is None else [copy(**status)])
+    assert (row.state, row.lag, row.next) == expected
+    assert Progress([row], 0, []).is_finished == (row.state == "done")
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, ("not moved", 3, MOVE)),
+        ({"client": "", "group": "g"}, ("not moved", 3, "stan-admin jetstream move-durable a d --group g")),
+        ({"stream": "A", "consumer": "d", "is_online": True}, ("both", 3, MOVE)),
+        (MOVED, ("done", 9, "")),
+        (MOVED | {"problem_kind": "consumer_lost"}, ("done", 9, "")),
+        (MOVED | {"problem_kind": "consumer_missing", "consumer_lag": None}, ("consumer missing", None, MOVE)),
+        (MOVED | {"problem_kind": "consumer_unchecked"}, ("error", 9, INSPECT)),
+        (MOVED | {"problem_kind": "consumer_skips"}, ("error", 9, "stan-admin status")),
+        (MOVED | {"problem_kind": "of a later release"}, ("error", 9, "stan-admin status")),
+    ],
+)
+def test_state_lag_and_next_step_of_a_durable(fields, expected):
+    found = rows([channel()], [durable(**fields)], [copy(**SOURCE)])
+    assert (found[1].state, found[1].lag, found[1].next) == expected
+    assert Progress(found, 0, []).is_finished == (found[1].state == "done")
+
+
+def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
+    channels = [channel(), channel(name="_STAN.outbox.eu.b", messages=0)]
+    found = rows(channels, [durable(**MOVED, dropped=4)], [copy(**SOURCE, lacks_max_bytes=True)])
+    assert [(row.blocks, len(row.warnings)) for row in found] == [(False, 1), (False, 1)]
+
+    (row,) = rows(client_count=3, clients=["x"])
+    assert (row.blocks, row.note) == (True, '3 STAN clients: "x" and 2 more')
+
+
+def test_channels_that_no_listing_has_are_not_overlooked():
+    statuses = [copy(channel="deleted", lost=2), copy(channel="new"), copy(channel="moved", **SOURCE)]
+    states = {row.channel: row.state for row in rows(statuses=statuses, served=["moved"])}
+    assert states == {"deleted": "lost", "new": "mirrored", "moved": "error"}
+
+
+def test_leave_covers_durables_but_neither_clients_nor_outboxes_and_must_match():
+    found = rows([channel(), channel(name="_STAN.outbox.eu.b")], [durable()], client_count=1, clients=["x"])
+    assert [row.state for row in with_left(found, [">"])] == ["outbox", "left", "left", "connected"]
+    assert with_left(found, ["_STAN.outbox.>"])[0].state == "left"
+    with pytest.raises(ServerError, match='--leave "b" matches no channel'):
+        with_left(found, ["a", "b"])
+
+
+def test_commands_are_quoted_and_name_the_cluster_without_credentials():
+    commands = commands_for(ClusterAddress(server="nats://me:secret@nats:4222", cluster_id="c"))
+    options = "--server nats://nats:4222 --cluster c"
+    assert commands.request("x", "a$b") == f"stan-admin x 'a$b' {options}"
+    assert commands.request("x", "-a") == f"stan-admin x {options} -- -a"
+    assert commands.view("status") == "stan-admin status"
+    assert commands_for(ClusterAddress(server="local://")).view("status") == "stan-admin status --server local://"
+
+
+class EmptyServers:
+    """The data API of servers without channels. The one named "old" runs release 0.15.0."""
+
+    async def request(self, request):
+        if isinstance(request, ReadGroup):
+            return GroupInfo(
+                load=0.0, channels=0, configured=[], configured_count=0, moves=[], moves_count=0, unowned=[], stale=[]
+            )
+        if not isinstance(request, ReadMigration):
+            return NamePage(names=[], after=0)
+        if request.server == "old":
+            raise RefusedError("unknown request", ErrorCode.UNKNOWN_REQUEST)
+        return MigrationPage(channels=[], durables=[], is_cut=False, client_count=0, clients=[])
+
+
+@pytest.mark.parametrize(
+    ("names", "silent", "error"),
+    [(["eu"], [], ""), (["eu"], ["us"], "does not respond"), (["eu", "old"], [], OLD_LEADER)],
+)
+def test_every_cluster_group_must_answer(monkeypatch, names, silent, error):
+    async def find_servers(*_arguments):
+        fields = {"is_partitioned": True, "known_groups": [], "has_jetstream": False}
+        return [ServerInfo(name=name, group=name, **fields) for name in names], silent
+
+    monkeypatch.setattr(progress, "find_servers", find_servers)
+    report = asyncio.run(progress.collect(EmptyServers(), [], [], Commands()))
+    assert report.is_finished == (not error)
+    assert error in "".join(report.errors)
