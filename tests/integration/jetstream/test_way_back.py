@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 import pytest_asyncio
 
-from server.admin.jetstream.move_durable import NEW_LEVEL
+from server.admin.jetstream.move_requests import NEW_LEVEL
 from server.extensions.jetstream.api import JetStream
 from server.nats.dial import Security
 from server.nats.link import Link
