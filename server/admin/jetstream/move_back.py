@@ -5,6 +5,7 @@ only the operator can decide to follow it, with `durables reset`.
 """
 
 from dataclasses import dataclass
+from typing import Final
 
 from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import DataLink, run_linked
@@ -13,6 +14,11 @@ from server.admin.jetstream.move_requests import request_from_new_leader, reques
 from server.admin.terminal.output import counted, finish_dry_run, show_result, warn
 from server.config.units import quote
 from server.protocol.data_requests import ConsumerPosition, DurableInfo, FindConsumerPosition, MoveDurableBack
+
+RESET_CONDITION: Final = (
+    "Do so only if the consumer has really processed everything before {position}: it was never reset, recreated or"
+    " filtered, it gave up on no message, and the stream removed none before its delivery"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +30,35 @@ class MoveBackOptions:
     force: bool
     owner: str | None
     """The cluster group that had the channel before the durable was looked up, if any."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rollback:
+    """The return to one durable, with the `position` that its preview has found. Its methods raise ServerError."""
+
+    durable: DurableInfo
+    options: MoveBackOptions
+    position: ConsumerPosition
+
+    @classmethod
+    async def prepare(cls, data: DataLink, durable: DurableInfo, options: MoveBackOptions) -> "Rollback":
+        request = FindConsumerPosition(
+            channel=options.channel, id=durable.id, consumer=options.consumer, force=options.force
+        )
+        return cls(durable, options, await request_to_end(data, request, options.owner))
+
+    async def run(self, data: DataLink, owner: str | None) -> ConsumerPosition:
+        """Clear the durable's mark, unless its channel has left `owner`."""
+        durable, options = self.durable, self.options
+        request = MoveDurableBack(
+            channel=options.channel, id=durable.id, offline_since_ns=durable.offline_since_ns, force=options.force
+        )
+        result = await request_from_new_leader(data, request, owner)
+        if result.was_moved:
+            return result
+        # Without a mark, the server knows the consumer only from the preview: --consumer may have named it, or a
+        # retry after a leader change has found the mark cleared already.
+        return self.position.model_copy(update={"next": result.next})
 
 
 def move_back(
@@ -38,27 +73,18 @@ def move_back(
     """Clear the mark of the durable that `names` identifies. Neither its position nor its consumer is changed."""
     channel = options.channel
 
-    async def preview(data: DataLink) -> tuple[DurableInfo, ConsumerPosition]:
-        durable = await find_durable(data, channel, *names)
-        request = FindConsumerPosition(channel=channel, id=durable.id, consumer=options.consumer, force=options.force)
-        return durable, await request_to_end(data, request, options.owner)
+    async def preview(data: DataLink) -> Rollback:
+        return await Rollback.prepare(data, await find_durable(data, channel, *names), options)
 
-    durable, position = run_linked(address, preview)
+    rollback = run_linked(address, preview)
+    durable, position = rollback.durable, rollback.position
     effect = _effect(durable, channel, position)
     if dry_run:
         _print_reset_hint(address, channel, durable, position)
         finish_dry_run(effect, durable.document("refused") | position.document("marks"), as_json=as_json)
     owner = confirm_for(address, [(channel, durable)], options.owner, f"{effect}. Continue?", yes=yes)
 
-    request = MoveDurableBack(
-        channel=channel, id=durable.id, offline_since_ns=durable.offline_since_ns, force=options.force
-    )
-    result = run_linked(address, lambda data: request_from_new_leader(data, request, owner))
-    if not result.was_moved:
-        # Without a mark, the server knows the consumer only from the preview: --consumer may have named it, or a
-        # retry after a leader change has found the mark cleared already.
-        result = position.model_copy(update={"next": result.next})
-
+    result = run_linked(address, lambda data: rollback.run(data, owner))
     document = durable.document("refused", "moved_stream", "moved_consumer", "keeps_jobs") | result.document("marks")
     unmarked = "" if result.was_moved else "is not marked as moved, so nothing was changed. It "
     show_result(document, f"durable {quote(durable.durable)} {unmarked}{describe_position(result)}", as_json=as_json)
@@ -95,8 +121,5 @@ def _print_reset_hint(address: ClusterAddress, channel: str, durable: DurableInf
     if position.reset_to <= position.next:
         return
     command = command_for(address, "durables reset", channel, durable, "--to", str(position.reset_to))
-    warn(
-        f"to repeat less, run `{command}` after moving back. Do so only if the consumer has really processed everything"
-        f" before message {position.reset_to}: it was never reset, recreated or filtered, it gave up on no message,"
-        " and the stream removed none before its delivery"
-    )
+    condition = RESET_CONDITION.format(position=f"message {position.reset_to}")
+    warn(f"to repeat less, run `{command}` after moving back. {condition}")

@@ -17,7 +17,7 @@ from server.admin.consumers.durables import (
     find_durable,
     wait_for_earlier_removals,
 )
-from server.admin.jetstream.move_requests import NEW_LEVEL, request_to_end
+from server.admin.jetstream.move_requests import NEW_LEVEL, request_to_end, warn_of_new_level
 from server.admin.terminal.output import clean, counted, finish_dry_run, show_result, warn
 from server.config.units import format_duration, quote
 from server.errors import ServerError
@@ -32,6 +32,8 @@ MUST_BIND: Final = (
     " policy and start sequence"
 )
 BIND_CALLS: Final = "To bind, call Consumer() in Go, consumers.get() in Node or pull_subscribe_bind() in Python"
+
+CHANNEL_PLACEHOLDER: Final = "{channel}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +52,10 @@ class MoveDurableOptions:
     owner: str | None
     """The cluster group that had the channel before its durables were looked up, if any."""
 
+    def for_channel(self, channel: str, owner: str | None) -> "MoveDurableOptions":
+        subject = self.deliver_subject and self.deliver_subject.replace(CHANNEL_PLACEHOLDER, channel)
+        return dataclasses.replace(self, channel=channel, owner=owner, deliver_subject=subject)
+
 
 @dataclass(slots=True)
 class Move:
@@ -65,6 +71,12 @@ class Move:
     def subject(self) -> str:
         return describe_durable(self.durable, self.options.channel)
 
+    @property
+    def planned(self) -> ConsumerPlan:
+        """The plan of a move that has been prepared."""
+        assert self.plan is not None
+        return self.plan
+
     async def prepare(self, data: DataLink, *, dry_run: bool) -> ConsumerPlan:
         """Ask the server which consumer the durable would move to, without changing anything. Raises ServerError."""
         # The move compares the whole backlog itself. The plan does so too only if it must fail where the move would,
@@ -74,6 +86,17 @@ class Move:
         plan: ConsumerPlan = await request_to_end(data, request, self.options.owner)
         self.plan = plan
         return plan
+
+    async def take_name(self, data: DataLink, taken: set[tuple[str, str]], *, dry_run: bool) -> None:
+        """Add the planned stream and consumer to `taken`. If they are in it, first plan again with a unique name.
+
+        The server does not know the names that the other moves of the command will take. Raises ServerError.
+        """
+        plan = self.planned
+        if (plan.stream, plan.consumer) in taken:
+            self.options = dataclasses.replace(self.options, consumer=plan.unique_name)
+            plan = await self.prepare(data, dry_run=dry_run)
+        taken.add((plan.stream, plan.consumer))
 
     async def run(self, data: DataLink, owner: str | None) -> ConsumerInfo:
         """Move the durable, however long that takes, unless its channel has left `owner`. Raises ServerError."""
@@ -124,7 +147,7 @@ def move_one(
     owner = _confirm(address, options, [(move, plan)], _effect(move, plan), yes=yes)
     result = run_linked(address, lambda data: move.run(data, owner))
     _print_usage(result, plan)
-    show_result(result.document("declarable", "marks"), _outcome(result, plan), as_json=as_json)
+    show_result(result.document("declarable", "marks"), describe_consumer(result, plan), as_json=as_json)
 
 
 def move_all(address: ClusterAddress, options: MoveDurableOptions, *, yes: bool, dry_run: bool, as_json: bool) -> None:
@@ -165,14 +188,11 @@ async def _prepare_all(data: DataLink, options: MoveDurableOptions, *, dry_run: 
     moves: list[Move] = []
     async for page in durable_pages(data, options.channel):
         moves += [Move(durable, options, error=durable.refused) for durable in page.durables]
-    taken: set[str] = set()
+    taken: set[tuple[str, str]] = set()
     for move in (move for move in moves if not move.error):
         try:
-            plan = await move.prepare(data, dry_run=dry_run)
-            if plan.consumer in taken:  # the server does not know the names that the earlier moves will take
-                move.options = dataclasses.replace(options, consumer=plan.unique_name)
-                plan = await move.prepare(data, dry_run=dry_run)
-            taken.add(plan.consumer)
+            await move.prepare(data, dry_run=dry_run)
+            await move.take_name(data, taken, dry_run=dry_run)
         except ServerError as error:
             move.plan = None
             move.error = str(error)
@@ -192,7 +212,7 @@ async def _run_all(
         else:
             _print_usage(result, plan)
             if not is_quiet:
-                print(clean(f"{move.subject}: {_outcome(result, plan)}"), flush=True)
+                print(clean(f"{move.subject}: {describe_consumer(result, plan)}"), flush=True)
 
 
 def needs_confirmation(options: MoveDurableOptions, plans: Sequence[ConsumerPlan]) -> bool:
@@ -211,9 +231,8 @@ def _confirm(
 ) -> str | None:
     """Prompt if necessary, as `confirm_for` does, and return the cluster group in which the IDs are valid."""
     plans = [plan for _, plan in planned]
-    # Nobody sees the question with --yes or without a terminal.
-    if any(plan.uses_new_level for plan in plans) and (yes or not sys.stdin.isatty()):
-        warn(f"warning: {NEW_LEVEL}")
+    if any(plan.uses_new_level for plan in plans):
+        warn_of_new_level(yes=yes)
 
     shown = [(options.channel, move.durable) for move, _ in planned]
     question = f"{_with_level(effect, plans)}. Continue?"
@@ -249,7 +268,7 @@ def _action(options: MoveDurableOptions, plan: ConsumerPlan) -> str:
     return "deletes any consumer of the same name, creates the" if options.replace else "creates the"
 
 
-def _outcome(result: ConsumerInfo, plan: ConsumerPlan) -> str:
+def describe_consumer(result: ConsumerInfo, plan: ConsumerPlan) -> str:
     text = f"consumer {quote(result.consumer)} of stream {quote(result.stream)} resumes at message {result.next}"
     if result.consumer == plan.consumer:
         text += _destination(plan)
@@ -276,10 +295,14 @@ def _print_notes(plan: ConsumerPlan) -> None:
         warn(f"consumer {quote(plan.consumer)}: {note}")
 
 
-def _print_usage(result: ConsumerInfo, plan: ConsumerPlan) -> None:
-    """Print how the new application must attach to its consumer."""
+def usage_note(result: ConsumerInfo, plan: ConsumerPlan) -> str:
+    """Return how the new application must attach to its consumer."""
     calls = "" if plan.deliver_subject else f". {BIND_CALLS}"
-    warn(f"consumer {quote(result.consumer)}: {MAY_DECLARE if result.declarable else MUST_BIND}{calls}")
+    return f"{MAY_DECLARE if result.declarable else MUST_BIND}{calls}"
+
+
+def _print_usage(result: ConsumerInfo, plan: ConsumerPlan) -> None:
+    warn(f"consumer {quote(result.consumer)}: {usage_note(result, plan)}")
 
 
 def _print_error(move: Move) -> None:

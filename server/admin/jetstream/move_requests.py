@@ -1,9 +1,10 @@
-"""Sends the requests of `move-durable`, which can take long, and which a leader of release 0.15.0 must not run."""
+"""Confirms and sends the requests of a move, which can take long, and which a leader of 0.15.0 must not run."""
 
+import sys
 from typing import Final
 
 from server.admin.access.data_requests import DataLink
-from server.admin.terminal.output import counted, warn
+from server.admin.terminal.output import confirm, counted, warn
 from server.errors import ServerError
 from server.protocol.data_api import Request, Result
 from server.protocol.data_requests import ComparisonProgress, ConsumerInfo, ConsumerPosition
@@ -17,14 +18,32 @@ OLD_LEADER: Final = (
 )
 
 
-async def require_new_leader(data: DataLink, channel: str) -> None:
-    """Raise ServerError if the channel's leader runs release 0.15.0, before it can give advice that no longer applies.
+def warn_of_new_level(*, yes: bool) -> None:
+    """Print `NEW_LEVEL` as a warning if nobody will see it in a prompt: with --yes, or without a terminal."""
+    if yes or not sys.stdin.isatty():
+        warn(f"warning: {NEW_LEVEL}")
 
-    NATS permissions may deny this lookup, and the leader may change, so `request_from_new_leader` checks again.
+
+def confirm_with_level(effect: str, *, uses_new_level: bool, yes: bool) -> None:
+    """Call `confirm` for `effect`, and add the end of rollbacks if the change `uses_new_level`."""
+    if uses_new_level:
+        warn_of_new_level(yes=yes)
+        effect += f". {NEW_LEVEL}"
+    confirm(f"{effect}. Continue?", yes=yes)
+
+
+async def require_new_leader(data: DataLink, channel: str) -> str | None:
+    """Return the channel's cluster group, as `DataLink.owner_of` does, unless its leader runs release 0.15.0.
+
+    That raises ServerError, before the leader can give advice that no longer applies. NATS permissions may deny this
+    lookup, and the leader may change, so `request_from_new_leader` checks again.
     """
     info = await data.channel_info(channel)
-    if info is not None and info.clients is None:
+    if info is None:
+        return None
+    if info.clients is None:
         raise ServerError(OLD_LEADER)
+    return info.group or None
 
 
 async def request_from_new_leader(data: DataLink, request: Request[Result], owner: str | None) -> Result:

@@ -16,7 +16,6 @@ from tests.support.commands.admin_process import in_process
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        ("--all --back", "--back cannot be combined with --all"),
         ("d --back --keep --accept-loss", "--back cannot be combined with --keep or --accept-loss"),
         ("d --force", "--force needs --back"),
         ("d --adopt --replace", "mutually exclusive"),
@@ -26,6 +25,23 @@ from tests.support.commands.admin_process import in_process
 def test_contradictory_options_are_refused(monkeypatch, words, error):
     monkeypatch.setattr("server.admin.jetstream.move_durable.run_linked", lambda *_: pytest.fail("it connects"))
     done = in_process("jetstream", "move-durable", "orders", *words.split())
+    assert (done.status, error in done.err) == (1, True), done
+
+
+@pytest.mark.spec("O1361")
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("d --consumer c", "a pattern cannot be combined with --consumer"),
+        ("d --adopt", "a pattern cannot be combined with --adopt or --replace"),
+        ("--client me", "--client and --group need DURABLE"),
+        ("d --client me --group g", "mutually exclusive"),
+        ("--deliver-subject push.{consumer}", "allowed: a subject with {consumer} and {channel} in it"),
+    ],
+)
+def test_options_for_one_durable_are_refused_with_a_pattern(monkeypatch, words, error):
+    monkeypatch.setattr("server.admin.jetstream.move_many.run_linked", lambda *_: pytest.fail("it connects"))
+    done = in_process("jetstream", "move-durable", "orders.*", *words.split())
     assert (done.status, error in done.err) == (1, True), done
 
 

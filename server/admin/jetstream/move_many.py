@@ -1,0 +1,235 @@
+"""Moves the durables of all matching channels to JetStream, or back (`move-durable` with a pattern, O1361)."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from server.admin.access.connection import ClusterAddress
+from server.admin.access.data_requests import DataLink, run_linked
+from server.admin.channels.matching import ChannelDirectory, Match
+from server.admin.consumers.durables import durable_pages, wait_for_earlier_removals
+from server.admin.jetstream.batches import REFUSED, SKIPPED, Batch, Outcome, Subject
+from server.admin.jetstream.move_back import RESET_CONDITION, MoveBackOptions, Rollback, describe_position
+from server.admin.jetstream.move_forward import Move, MoveDurableOptions, describe_consumer, usage_note
+from server.admin.jetstream.move_requests import confirm_with_level, require_new_leader
+from server.admin.terminal.output import counted
+from server.config.units import quote
+from server.errors import ServerError
+from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, ConsumerPosition, DurableInfo, ReadDurables
+
+CONCURRENT_MOVES_MAX: Final = 8
+"""Maximum number of moves in flight. A leader queues them, and finishes its queue even if the command is stopped."""
+
+Planned = TypeVar("Planned")
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The arguments that select durables. Without a `durable`, all match. An empty `client` or `group` matches any."""
+
+    channel: str
+    """A name or pattern."""
+    durable: str | None
+    client: str
+    group: str
+    cluster_groups: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class _Found:
+    """A selected durable."""
+
+    channel: str
+    durable: DurableInfo
+    owner: str | None
+    """The cluster group in which the durable's ID is valid, if any."""
+
+    def subject(self) -> Subject:
+        durable = self.durable
+        holder = f"queue group {durable.group}" if durable.group else f"client {durable.client}"
+        fields = {"channel": self.channel} | durable.document("refused", "moved_stream", "moved_consumer", "keeps_jobs")
+        return Subject(f"{self.channel} {durable.durable} ({holder})", fields)
+
+    async def require_unchanged(self, data: DataLink) -> None:
+        """Raise ServerError unless the ID still belongs to this durable, however long a prompt has waited (O1176)."""
+        shown = self.durable
+        named = await data.request(ReadDurables(channel=self.channel, durable=shown.durable), owner=self.owner)
+        if not any((one.id, one.client, one.group) == (shown.id, shown.client, shown.group) for one in named):
+            raise ServerError("the durable was removed, reset or moved in the meantime: run the command again")
+
+
+# ---- selecting
+
+
+async def _select(data: DataLink, batch: Batch, selection: Selection, *, dry_run: bool) -> list[_Found]:
+    """Return the selected durables, ordered by channel and ID. Report each channel that cannot be read."""
+    matches = await ChannelDirectory(data, selection.cluster_groups).match([selection.channel])
+    owners: dict[str | None, str] = {}
+
+    async def read(match: Match) -> list[_Found]:
+        owner = await require_new_leader(data, match.name)
+        owners[owner] = match.name
+        return [_Found(match.name, durable, owner) for durable in await _read_durables(data, match.name, selection)]
+
+    async def read_all(channels: Sequence[Match]) -> list[_Found]:
+        lists = await batch.run(channels, lambda match: Subject.channel(match.name), read)
+        return [found for one in lists for found in one]
+
+    selected = await read_all(matches)
+    if selected or batch.results:
+        return selected
+    if selection.durable is not None:
+        raise ServerError(f"no durable on {quote(selection.channel)} matches {quote(selection.durable)}")
+    if dry_run:
+        return []
+    for channel in tuple(owners.values()):
+        await wait_for_earlier_removals(data, channel)
+    return await read_all(matches)
+
+
+async def _read_durables(data: DataLink, channel: str, selection: Selection) -> list[DurableInfo]:
+    if selection.durable is None:
+        return [durable async for page in durable_pages(data, channel) for durable in page.durables]
+    client, group = selection.client or None, selection.group or None
+    return await data.request(ReadDurables(channel=channel, durable=selection.durable, client=client, group=group))
+
+
+def _run_planned(
+    address: ClusterAddress,
+    batch: Batch,
+    planned: Sequence[tuple[_Found, Planned]],
+    change: Callable[[DataLink, Planned], Awaitable[Outcome]],
+    *,
+    has_prompted: bool,
+) -> None:
+    async def run_all(data: DataLink) -> None:
+        async def run_one(entry: tuple[_Found, Planned]) -> Outcome:
+            found, plan = entry
+            if has_prompted:
+                await found.require_unchanged(data)
+            return await change(data, plan)
+
+        data.expect_leader()
+        await batch.run(planned, lambda entry: entry[0].subject(), run_one, CONCURRENT_MOVES_MAX)
+
+    run_linked(address, run_all)
+
+
+def _count(found: Sequence[_Found]) -> str:
+    return f"{counted(len(found), 'durable')} of {counted(len({one.channel for one in found}), 'channel')}"
+
+
+# ---- to JetStream
+
+
+def move_many(
+    address: ClusterAddress,
+    selection: Selection,
+    options: MoveDurableOptions,
+    *,
+    yes: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    """Move every selected durable that is offline. Exit with status 1 if any is, or would be, left out."""
+    batch = Batch(as_json=as_json, dry_run=dry_run)
+    planned = run_linked(address, lambda data: _plan_moves(data, batch, selection, options, dry_run=dry_run))
+    plans = [move.planned for _, move in planned]
+    for plan in plans:
+        for note in plan.notes:  # the operator reads them before the prompt
+            batch.note(note)
+
+    effect = f"This moves {_count([found for found, _ in planned])} to JetStream consumers"
+    if given_up := sum(plan.given_up for plan in plans):
+        effect += f", and gives up {counted(given_up, 'message')} that they will not receive"
+    if planned:
+        uses_new_level = any(plan.uses_new_level for plan in plans)
+        confirm_with_level(effect, uses_new_level=uses_new_level, yes=yes or dry_run)
+
+    async def change(data: DataLink, move: Move) -> Outcome:
+        return _outcome(move.planned, await move.run(data, move.options.owner), ("moved", "already moved"))
+
+    if dry_run:
+        for found, move in planned:
+            batch.report(found.subject(), _outcome(move.planned, move.planned, ("would move", "already moved")))
+    elif planned:
+        _run_planned(address, batch, planned, change, has_prompted=not yes)
+    batch.finish()
+
+
+async def _plan_moves(
+    data: DataLink, batch: Batch, selection: Selection, options: MoveDurableOptions, *, dry_run: bool
+) -> list[tuple[_Found, Move]]:
+    """Plan the moves so that no two consumers get the same name, and they can therefore run in any order."""
+
+    async def prepare(found: _Found) -> tuple[_Found, Move] | Outcome:
+        if found.durable.refused:
+            return Outcome(REFUSED, found.durable.refused, is_failure=True)
+        move = Move(found.durable, options.for_channel(found.channel, found.owner))
+        await move.prepare(data, dry_run=dry_run)
+        return found, move
+
+    # Sources can fill several channels from one stream, so the names must be unique across channels.
+    taken: set[tuple[str, str]] = set()
+
+    async def take_name(entry: tuple[_Found, Move]) -> tuple[_Found, Move]:
+        await entry[1].take_name(data, taken, dry_run=dry_run)
+        return entry
+
+    selected = await _select(data, batch, selection, dry_run=dry_run)
+    planned = await batch.run(selected, _Found.subject, prepare, CONCURRENT_MOVES_MAX)
+    return await batch.run(planned, lambda entry: entry[0].subject(), take_name, limit=1)
+
+
+def _outcome(plan: ConsumerPlan, result: ConsumerInfo, words: tuple[str, str]) -> Outcome:
+    """Describe a move or its preview. `words` are the results for a durable that moves, and for one that had moved."""
+    is_unchanged = plan.was_moved and result.existed and not plan.recreated
+    fields = result.document("unique_name", "compared", "marks") | {"notes": plan.notes}
+    notes = (*plan.notes, usage_note(result, plan))
+    return Outcome(words[1] if is_unchanged else words[0], describe_consumer(result, plan), fields, notes)
+
+
+# ---- back
+
+
+def move_many_back(
+    address: ClusterAddress, selection: Selection, *, force: bool, yes: bool, dry_run: bool, as_json: bool
+) -> None:
+    """Clear the mark of every selected durable that has one. Exit with status 1 if any keeps, or would keep, it."""
+    batch = Batch(as_json=as_json, dry_run=dry_run)
+
+    async def plan_all(data: DataLink) -> list[tuple[_Found, Rollback]]:
+        async def prepare(found: _Found) -> tuple[_Found, Rollback] | Outcome:
+            if not found.durable.moved_consumer:
+                return Outcome(SKIPPED, "it is not marked as moved")
+            options = MoveBackOptions(found.channel, None, force, found.owner)
+            return found, await Rollback.prepare(data, found.durable, options)
+
+        return await batch.run(await _select(data, batch, selection, dry_run=dry_run), _Found.subject, prepare)
+
+    async def change(data: DataLink, rollback: Rollback) -> Outcome:
+        return _back_outcome("moved back", await rollback.run(data, rollback.options.owner))
+
+    planned = run_linked(address, plan_all)
+    if dry_run:
+        for found, rollback in planned:
+            batch.report(found.subject(), _back_outcome("would move back", rollback.position))
+    elif planned:
+        effect = f"This moves back {_count([found for found, _ in planned])}, and leaves their consumers unchanged"
+        effect += ". The durables receive again what the consumers have processed"
+        if may_lose := sum(rollback.position.may_lose for _, rollback in planned):
+            effect += f", and {counted(may_lose, 'message')} may be lost"
+        confirm_with_level(effect, uses_new_level=False, yes=yes)
+        _run_planned(address, batch, planned, change, has_prompted=not yes)
+    batch.finish()
+
+
+def _back_outcome(result: str, position: ConsumerPosition) -> Outcome:
+    detail = describe_position(position)
+    if position.reset_to <= position.next:
+        return Outcome(result, detail, position.document("marks"))
+    note = (
+        "to repeat less, run `stan-admin durables reset` with the consumer's position as --to, after moving back."
+        f" {RESET_CONDITION.format(position='that position')}"
+    )
+    return Outcome(result, f"{detail}; the consumer is at {position.reset_to}", position.document("marks"), (note,))

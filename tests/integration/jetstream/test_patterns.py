@@ -1,0 +1,138 @@
+"""Tests the channel patterns of `stan-admin jetstream` on real servers: with cluster groups, and during a failover."""
+
+import asyncio
+import json
+from collections.abc import Iterator, Sequence
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from server.admin.access import data_requests, retries
+from server.nats.link import Link
+from server.protocol import stan_pb2 as pb
+from tests.support.clients.jetstream import Application, configure, jetstream_in
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import Terminal
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
+    """Cluster group `us` has the channels `*.us`, and `eu` all others. Both mirror everything but `*.plain`."""
+    directory = tmp_path_factory.mktemp("patterns")
+
+    def group(name: str, channels: str) -> ServerProcess:
+        streaming = f"partitioning: true, store_limits {{ max_bytes: 1MB, channels {{ {channels} }} }}"
+        mirror = 'mirror: ["*.eu", "*.us", "*.dead"]'
+        options = configure(directory / f"{name}.conf", [], streaming=streaming, jetstream=mirror)
+        options += ("-clustered", "-cluster_bootstrap", "-cluster_node_id", name, "-cluster_group", name)
+        return ServerProcess(nats_url=nats.url, options=(*options, "-cluster_log_path", f"{directory}/{name}"))
+
+    in_eu = '"*.eu" {}, "*.plain" {}, "*.dead" {}, "shop.eu" { max_deliveries: 3, dead_letters: "shop.dead" }'
+    with jetstream_in(directory) as nats, group("eu", in_eu), group("us", '"*.us" {}'):
+        yield Application(nats.url)
+
+
+@pytest.fixture(autouse=True)
+def short_discovery(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A round that a cluster group misses is repeated."""
+    monkeypatch.setattr(data_requests, "ROUND_S", 0.1)
+    monkeypatch.setattr(data_requests, "ROUNDS_MAX", 300)
+
+
+def fill(app: Application, channels: Sequence[str], durables: Sequence[tuple[str, str]] = ()) -> None:
+    """Give each channel two messages, and these offline durables, each as a client ID and a name."""
+
+    async def run() -> None:
+        async with await RawClient.connect(app.url, "filler") as client:
+            await asyncio.gather(*(client.publish(channel, b"x") for channel in channels for _ in range(2)))
+        for client_id, name in durables:
+            async with await RawClient.connect(app.url, client_id) as client:
+                for channel in channels:
+                    await client.subscribe(channel, durable_name=name, start=pb.First, auto_ack=False)
+                await client.close()
+
+    asyncio.run(run())
+
+
+def results(app: Application, words: str, status: int = 0) -> list[str]:
+    done = app.admin("jetstream", *words.split(), "--json")
+    assert done.status == status, done
+    return [f"{one['channel']} {one['result']}" for one in json.loads(done.out)]
+
+
+@pytest.mark.spec("O1360", "O1361")
+def test_one_command_moves_the_durables_of_all_groups_and_back(app: Application) -> None:
+    fill(app, ["jobs.eu", "jobs.us"], [("one", "work"), ("two", "work"), ("one", "audit")])
+    fill(app, ["jobs.plain"], [("one", "work")])
+
+    done = app.admin("jetstream", "move-durable", "jobs.*", "audit", "--yes")
+    assert done.status == 0, done
+    assert sorted(done.out.splitlines()) == [
+        "2 moved",
+        'jobs.eu audit (client one): moved, consumer "audit" of stream "jobs-eu" resumes at message 1 [1]',
+        'jobs.us audit (client one): moved, consumer "audit" of stream "jobs-us" resumes at message 1 [1]',
+    ]
+    assert done.err.count("bind to it by name") == 1
+    assert "no durable on" in app.admin("jetstream", "move-durable", "jobs.*", "missing", "--yes").err
+
+    planned = json.loads(app.admin("jetstream", "move-durable", "jobs.*", "--all", "--dry-run", "--json").out)
+    with Terminal("jetstream", "move-durable", "jobs.*", "--server", app.url, columns=500) as terminal:
+        terminal.wait_for(r"This moves 6 durables of 2 channels .*Continue\?")
+        terminal.press("y\n")
+        assert terminal.wait_end() == 1
+    assert terminal.text.endswith("4 moved, 2 already moved, 1 refused\r\n")
+    assert terminal.text.count("Continue?") == 1
+    for stream in ("jobs-eu", "jobs-us"):
+        names = sorted(one["consumer"] for one in planned if one.get("stream") == stream)
+        assert sorted(set(app.api(f"CONSUMER.NAMES.{stream}")["consumers"]) & set(names)) == names
+
+    back = "move-durable jobs.* work --client two --back --yes"
+    assert results(app, back) == ["jobs.eu moved back", "jobs.us moved back"]
+    assert results(app, "move-durable jobs.us --all --back --yes") == [
+        "jobs.us moved back",
+        "jobs.us moved back",
+        "jobs.us skipped",
+    ]
+
+
+@pytest.mark.spec("O1362")
+def test_verify_reports_each_channel(app: Application) -> None:
+    fill(app, ["logs.eu", "logs.us", "logs.plain"])
+    app.settled("logs.eu", 2)
+    assert results(app, "verify logs.* --from 1h --to now") == ["logs.eu equal", "logs.plain skipped", "logs.us equal"]
+    assert results(app, "verify logs.* --to 1h", 1) == ["logs.eu skipped", "logs.plain skipped", "logs.us skipped"]
+    assert app.admin("jetstream", "verify", "logs.*", "--from", "1").status == 2
+    assert 'no channel matches "none.*"' in app.admin("jetstream", "verify", "logs.*", "none.*").err
+
+    app.api("STREAM.MSG.DELETE.logs-eu", seq=2)
+    expected = ["logs.eu different", "logs.plain refused", "logs.us equal"]
+    assert results(app, "verify logs.* logs.plain", 1) == expected
+
+
+@pytest.mark.spec("O1360")
+def test_durables_move_although_the_leader_is_killed_halfway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The election outlasts the time after which a command would otherwise suspect a wrong cluster ID."""
+    streaming = "store_limits { max_bytes: 1MB }"
+    options = configure(tmp_path / "stan.conf", [], streaming=streaming, jetstream='mirror: ["jobs.*"]')
+    with jetstream_in(tmp_path) as nats, ThreeNodes(cluster_id="test-cluster", options=options, nats=nats) as nodes:
+        app = Application(nats.url)
+        channels = [f"jobs.{number:02}" for number in range(12)]
+        fill(app, channels, [("one", "work")])
+        for channel in channels:
+            app.settled(channel, 2)
+        leader = nodes.wait_leader()
+        request_once, changes = data_requests.request_once, count(1)
+
+        async def kill_at_the_fifth_change(link: Link, subject: str, payload: bytes, timeout_s: float) -> bytes:
+            if ".change." in subject and next(changes) == 5:
+                monkeypatch.setattr(retries, "NO_RESPONDERS_TIMEOUT_S", 0)
+                leader.kill()
+            return await request_once(link, subject, payload, timeout_s)
+
+        monkeypatch.setattr(data_requests, "request_once", kill_at_the_fifth_change)
+        assert results(app, "move-durable jobs.* --yes") == [f"{channel} moved" for channel in channels]
+        assert not leader.is_running
+        assert results(app, "move-durable jobs.* --dry-run") == [f"{channel} already moved" for channel in channels]
