@@ -117,6 +117,7 @@ def _describe(port: BrokerPort, channel: Channel, first_kept: int) -> ChannelInf
         first_kept=first_kept,
         stream=uncopied.destination,
         first_uncopied=uncopied.first_seq,
+        receives_dead_letters=port.receives_dead_letters(channel.name),
     )
 
 

@@ -136,3 +136,15 @@ def test_durables_move_although_the_leader_is_killed_halfway(tmp_path: Path, mon
         assert results(app, "move-durable jobs.* --yes") == [f"{channel} moved" for channel in channels]
         assert not leader.is_running
         assert results(app, "move-durable jobs.* --dry-run") == [f"{channel} already moved" for channel in channels]
+
+
+@pytest.mark.spec("O1363")
+def test_one_command_moves_the_publishers_of_all_groups_and_back(app: Application) -> None:
+    fill(app, ["shop.eu", "shop.us", "shop.dead"])
+    assert results(app, "move-publishers shop.* --yes") == ["shop.dead skipped", "shop.eu moved", "shop.us moved"]
+    assert "publishers have moved" in app.publish("shop.us", "late")
+    assert results(app, "move-publishers shop.dead shop.eu --yes", 1) == ["shop.dead refused", "shop.eu already moved"]
+
+    expected = ["shop.dead already open", "shop.eu moved back", "shop.us moved back"]
+    assert results(app, "move-publishers shop.* --back --yes") == expected
+    assert app.publish("shop.us", "again") == ""
