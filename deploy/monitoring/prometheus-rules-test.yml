@@ -416,6 +416,10 @@ tests:
         values: "5x100 stale"
       - series: stan_jetstream_lost_messages_total{job="stan", instance="b", channel="bar", stream="bar", direction="to"}
         values: "_x101 5x100"
+      - series: stan_jetstream_consumer_problem{job="stan", instance="a", channel="foo", durable_name="d", problem="consumer_missing"}
+        values: "1x60"
+      - series: stan_jetstream_consumer_problem{job="stan", instance="a", channel="bar", durable_name="d", problem="consumer_unchecked"}
+        values: "1x60"
       - series: stan_delivery_silent_subscriptions{job="stan", instance="a"}
         values: "2x60"
       - series: stan_watchdog_silent_subscriptions_total{job="stan", instance="a"}
@@ -440,6 +444,13 @@ tests:
             exp_annotations:
               summary: "A subscription of channel foo is not acknowledging messages"
               description: "For 10 minutes the subscription of client me (durable d, queue group ) has been at its MaxInflight limit, with a pending count of 2, and has received no new messages. Check the subscriber."
+      - alertname: StanJetStreamConsumerBroken
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stan, instance: a, channel: foo, durable_name: d, problem: consumer_missing}
+            exp_annotations:
+              summary: "A moved durable of channel foo is missing messages"
+              description: "The JetStream consumer of durable d has the problem consumer_missing. Run `stan-admin status` to see what to do."
       - alertname: StanJetStreamStopped
         eval_time: 12m
         exp_alerts:

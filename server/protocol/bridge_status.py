@@ -52,3 +52,8 @@ class BridgeStatus(Reply):
     """Whether the stream is known to have no size limit."""
     group: str = ""
     """The cluster group that has the channel. Only `stan-admin` sets it."""
+
+    @property
+    def is_switching(self) -> bool:
+        """Whether the channel has been closed to publishes, but the stream may still lack some of its messages."""
+        return bool(self.appending) or (bool(self.phase) and self.direction == "to")

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
 
@@ -12,7 +12,7 @@ from rich.text import Text
 
 from server.admin.access.connection import ClusterAddress, Groups, with_connection_options
 from server.admin.access.data_requests import DataLink, find_servers, run_linked
-from server.admin.jetstream.progress_rows import DONE, ERROR, Commands, Listing, Row, rows_of, with_left
+from server.admin.jetstream.progress_rows import DONE, ERROR, NO_MAX_BYTES, Commands, Listing, Row, rows_of, with_left
 from server.admin.jetstream.status import check_servers, describe_server
 from server.admin.terminal.columns import ALARMING, Column, Columns, short
 from server.admin.terminal.output import AsJson, clean, counted, fail, show, warn
@@ -157,7 +157,7 @@ async def read_listing(data: DataLink, server: ServerInfo) -> Listing:
 
 def render(report: Progress, *, is_all: bool) -> Group:
     rows = [row for row in report.rows if is_all or row.state != DONE]
-    lines = [f"warning: {_name(row)}: {warning}" for row in report.rows for warning in row.warnings]
+    lines = list(_warnings(report.rows, is_all=is_all))
     lines += (_total(report, "channel"), _total(report, "durable"), counted(report.client_count, "STAN client"))
     lines.append("It is safe to finish the migration." if report.is_finished else "The migration is not finished.")
 
@@ -165,9 +165,21 @@ def render(report: Progress, *, is_all: bool) -> Group:
     return Group(*parts, *(Text(clean(line)) for line in lines))
 
 
+def _warnings(rows: Sequence[Row], *, is_all: bool) -> Iterator[str]:
+    """Yield a line for each warning. Most streams lack `max_bytes`, so that has only one line unless `is_all`."""
+    unlimited = [row for row in rows if NO_MAX_BYTES in row.warnings]
+    is_summed_up = len(unlimited) > 1 and not is_all
+    if is_summed_up:
+        yield f"warning: {_name(unlimited[0])} and {len(unlimited) - 1:,} more (see --all): {NO_MAX_BYTES}"
+    for row in rows:
+        for warning in row.warnings:
+            if warning != NO_MAX_BYTES or not is_summed_up:
+                yield f"warning: {_name(row)}: {warning}"
+
+
 def _name(row: Row) -> str:
-    channel = f"channel {quote(row.channel)}"
-    return f"durable {quote(_durable_cell(row))} of {channel}" if row.durable else channel
+    stream = f"stream {quote(row.stream)}"
+    return f"consumer {quote(row.consumer)} of {stream}" if row.consumer else stream
 
 
 def _total(report: Progress, kind: str) -> str:

@@ -69,8 +69,8 @@ class _Worst(Generic[Item]):
 
 
 def _copy_rank(copy: BridgeStatus) -> tuple[int, ...]:
-    """Rank failed mirrors and sources first, then starting ones, then those with a warning, and then by lag."""
-    return bool(copy.trouble), copy.trouble not in STARTING, bool(copy.warning), copy.lag or 0
+    """Rank failed mirrors and sources first, then starting and switching ones, those with a warning, and by lag."""
+    return bool(copy.trouble), copy.trouble not in STARTING, copy.is_switching, bool(copy.warning), copy.lag or 0
 
 
 class Survey:

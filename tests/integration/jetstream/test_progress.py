@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shlex
 
 import pytest
@@ -10,6 +11,7 @@ from server.protocol import stan_pb2 as pb
 from tests.support.clients.jetstream import Application, configure, jetstream_in
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import fetch
 from tests.support.servers.server_process import ServerProcess
 
 LEAVE = ("--leave", "scratch")
@@ -21,6 +23,12 @@ def progress(app, *words):
     report = json.loads(done.out)
     assert report["is_finished"] == (done.status == 0)
     return done.status, {row["durable"] or row["channel"]: row for row in report["rows"]}
+
+
+def consumer_metrics(server):
+    text = fetch(f"{server.monitoring_url}/metrics").text
+    samples = re.findall(r'(?m)^stan_jetstream_consumer_(\w+){.*?(?:problem="(\w+)")?} (\d+)$', text)
+    return [" ".join(filter(None, sample)) for sample in samples]
 
 
 def follow(row):
@@ -37,14 +45,14 @@ async def run_old_application(app, **names):
     return rows
 
 
-@pytest.mark.spec("O1350", "O1351")
+@pytest.mark.spec("O1350", "O1351", "O1352")
 def test_the_suggested_commands_finish_a_migration(tmp_path):
     limits = 'store_limits { max_deliveries: 9, dead_letters: "dead.{channel}" }'
     options = configure(tmp_path / "stan.conf", ["orders"], jetstream='mirror: ["dead.>"]', streaming=limits)
     with jetstream_in(tmp_path) as nats:
         app = Application(nats.url)
         app.create("orders", "1", "2", "3", max_msgs=5)
-        with ServerProcess(nats_url=nats.url, options=options):
+        with ServerProcess(nats_url=nats.url, options=options, monitoring=True) as server:
             for channel in ("dead.orders", "scratch"):
                 app.publish(channel, "1")
             app.settled("orders", 3)
@@ -62,6 +70,7 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
             assert progress(app)[0] == 1
             status, rows = progress(app, *LEAVE)
             assert (status, rows["billing"]["lag"], rows["scratch"]["state"]) == (0, 3, "left")
+            assert consumer_metrics(server) == ["lag_messages 3"]
             assert "orders/billing" not in app.admin("jetstream", "progress").out
             assert "orders/billing" in app.admin("jetstream", "progress", "--all").out
 
@@ -69,6 +78,7 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
             app.api("CONSUMER.DELETE.orders.billing")
             status, rows = progress(app, *LEAVE)
             assert (status, rows["billing"]["state"]) == (1, "consumer missing")
+            assert consumer_metrics(server) == ["problem consumer_missing 1"]
             follow(rows["billing"])
 
             for last in (5, 7):  # in steps, so that the source misses nothing
@@ -77,6 +87,7 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
             done = app.admin("jetstream", "progress", *LEAVE)
             assert done.status == 0
             assert "has removed at least 2 messages before their delivery" in done.out
+            assert consumer_metrics(server) == ["lag_messages 5", "problem consumer_lost 1"]
 
             rows = asyncio.run(run_old_application(app, durable_name="billing"))
             assert (rows["billing"]["state"], rows["billing"]["consumer"]) == ("both", "billing")

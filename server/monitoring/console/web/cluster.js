@@ -62,11 +62,14 @@ function nodeState(one) {
 }
 
 function copyType(one) {
-  return one.direction === "to" ? "mirror" : "source"
+  if (one.direction === "to") return "mirror"
+  return one.phase ? "source (switched)" : "source"
 }
 
 function copyState(one) {
   if (one.error) return "stopped"
+  if (one.appending) return "appending"
+  if (one.phase && one.direction === "to") return "closed"
   if (one.warning) return "warning"
   return one.lag == null ? "unknown" : "running"
 }

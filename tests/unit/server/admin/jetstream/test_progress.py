@@ -100,6 +100,14 @@ def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
     assert (row.blocks, row.note) == (True, '3 STAN clients: "x" and 2 more')
 
 
+@pytest.mark.parametrize(("is_all", "count"), [(False, 1), (True, 3)])
+def test_streams_without_max_bytes_share_one_line_by_default(is_all, count):
+    statuses = [copy(**SOURCE, channel=name, lacks_max_bytes=True) for name in "abc"]
+    found = rows([channel(name=name) for name in "abc"], statuses=statuses)
+    texts = map(str, progress.render(Progress(found, 0, []), is_all=is_all).renderables)
+    assert sum(text.startswith("warning: ") for text in texts) == count
+
+
 def test_channels_that_no_listing_has_are_not_overlooked():
     statuses = [copy(channel="deleted", lost=2), copy(channel="new"), copy(channel="moved", **SOURCE)]
     states = {row.channel: row.state for row in rows(statuses=statuses, served=["moved"])}

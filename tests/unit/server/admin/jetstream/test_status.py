@@ -51,6 +51,13 @@ def test_each_kind_of_loss_is_described_and_the_unlisted_rest_is_counted() -> No
     )
 
 
+def test_table_has_the_phase_only_if_a_channel_has_one() -> None:
+    changes = ({}, {"phase": "closed"}, {"phase": "source", "appending": 4})
+    table = status.table([MIRROR.model_copy(update=change) for change in changes])
+    assert [table.columns[2].heading, *(row[2] for row in table.rows)] == ["PHASE", "", "closed", "appending 4"]
+    assert "PHASE" not in [column.heading for column in status.table([MIRROR]).columns]
+
+
 class MovingChannel:
     """The data API of two cluster groups, while "eu" moves the mirrored channel "a" to "us".
 

@@ -9,6 +9,7 @@ import pytest
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics, PeerStatistics
+from server.broker.channels import ChannelBridge
 from server.broker.recent_counts import RECENT_NS, RecentRefusals, RefusedWrite
 from server.clock import monotonic_ns
 from server.cluster.feature_level import FeatureLevel
@@ -29,7 +30,7 @@ from server.protocol.bridge_status import BridgeStatus
 from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS, TOO_MANY_SUBSCRIPTIONS
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
-from store.entries.operations import CreateChannel
+from store.entries.operations import CreateChannel, MarkDurable, MoveMark
 from tests.support.monitoring.source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
 from tests.unit.server.monitoring.metrics_harness import Family, read
 from tests.unit.server.monitoring.page_harness import OVERHEAD, busy, odd, page, source_of
@@ -140,6 +141,11 @@ def refusals():
     return list(counts.items())
 
 
+class LaggingBridge(ChannelBridge):
+    def consumer_lag(self, _durable_id):
+        return 971
+
+
 @pytest.fixture
 def source() -> MonitoringSource:
     """A clustered leader that has a value for every metric."""
@@ -152,6 +158,10 @@ def source() -> MonitoringSource:
     source.served = {1: stalled_dispatcher(1)}
     source.served[1].record, source.served[1].channel = state.subscriptions[1], state.channels["orders"]
     source.refused = refusals()
+    state.used_level = MarkDurable.level
+    offline = next(one for one in state.subscriptions.values() if one.durable_name and not one.is_online)
+    offline.moved = MoveMark("S", "C", stream_seq=1, offset=0, stream_time_ns=1, accepted_to=0, keeps_jobs=False)
+    source.registry = SimpleNamespace(bridge=LaggingBridge())
     return source
 
 
@@ -564,6 +574,17 @@ def test_channel_counters_are_withheld_until_the_node_has_caught_up(source):
     }
 
 
+@pytest.mark.spec("O1352")
+def test_only_the_leader_reports_the_consumers_of_moved_durables(source):
+    found = shown(source)
+    lag, problem = found["stan_jetstream_consumer_lag_messages"], found["stan_jetstream_consumer_problem"]
+    assert lag.value() == 971
+    assert ("", tuple(lag.labels().items())) in found["stan_subscription_lag_messages"].samples
+    assert problem.labels() == lag.labels() | {"problem": "consumer_cut_off"}
+    source.registry = None
+    assert not [name for name in shown(source) if name.startswith("stan_jetstream_consumer_")]
+
+
 # ---- query parameters
 
 
@@ -573,7 +594,7 @@ def test_query_can_omit_per_subscription_metrics(source, query):
     assert set(with_them) - set(without) == {
         metric.name
         for metric in METRICS
-        if metric.name.startswith(("nss_chan_subs_", "stan_subscription_", "stan_service_"))
+        if metric.name.startswith(("nss_chan_subs_", "stan_subscription_", "stan_service_", "stan_jetstream_consumer_"))
     }
     assert without == {name: family for name, family in with_them.items() if name in without}
 

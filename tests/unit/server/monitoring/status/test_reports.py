@@ -76,6 +76,26 @@ def test_warning_of_a_mirror_reaches_the_other_nodes():
     assert (problem.kind, problem.severity, problem.text, omitted) == ("mirror_warning", "warning", "small", 0)
 
 
+@pytest.mark.spec("O1353")
+@pytest.mark.parametrize(
+    ("fields", "phases"),
+    [
+        ({"direction": "to", "phase": "closed"}, ["phase closed; messages left to copy: 2"]),
+        ({"direction": "from", "phase": "source", "appending": 5}, ["phase appending; messages left to copy: 5"]),
+        ({"direction": "from", "phase": "source"}, []),
+    ],
+)
+def test_unfinished_move_of_publishers_reaches_the_other_nodes(fields, phases):
+    copy = BridgeStatus(channel="x", stream="X", last_sequence=0, lag=2, trouble="", **fields)
+    report = NodeReport(NodeFacts(id="a", version="1"), LeaderFacts(copies=[copy]))
+    reports = NodeReports(b"", "subject")
+    reports.receive(reports.encode(report, 1000), 0)
+    leader = reports.current(0)["a"].leader
+    problems, _ = find_problems(Facts(own=report.node, leader=leader))
+    assert leader.copies[0].phase == copy.phase
+    assert [problem.text.partition(", in ")[2] for problem in problems] == phases
+
+
 def test_mirrors_keep_the_keys_of_release_0_5_0():
     sent = {"channel": "x", "stream": "X", "direction": "to", "lag": None, "lost": 3, "error": "no /\udcff"}
     reports = NodeReports(b"", "subject")
