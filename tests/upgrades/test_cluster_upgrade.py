@@ -291,6 +291,9 @@ async def upgrade_bridge(nodes: ThreeNodes, former: Release, load: BridgeLoad) -
     await asyncio.to_thread(start, nodes, first, OURS)
     await lead(first)
     await assert_move_refused(nodes, "feature level 7 is not in effect")
+    words = ("jetstream", "move-publishers", "orders.eu", "--yes", "--server", nodes.url, "--cluster", nodes.cluster_id)
+    switch = await asyncio.to_thread(in_process, *words)
+    assert (switch.status, "feature level 7 is not in effect" in switch.out + switch.err) == (1, True), switch
     await publish_again(load.client, "orders.new", b"first")
     await wait_logged(first, 'Created stream "orders-new"')
     await lead(last)
