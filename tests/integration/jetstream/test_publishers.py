@@ -13,6 +13,7 @@ from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import Done
 from tests.support.monitoring.pages import wait_page
 from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 from tests.support.servers.work_queues import wait_stored
@@ -165,12 +166,14 @@ def test_forced_way_back_recreates_a_deleted_stream(app: Application) -> None:
     assert payloads(app, "gone") == "1 2 3 4"
 
 
-@pytest.mark.spec("O1320", "O1321", "O1322", "O1323")
+@pytest.mark.spec("O1320", "O1321", "O1322", "O1323", "O1341")
 def test_switch_needs_jetstream_but_neither_its_result_nor_a_forced_way_back_does(tmp_path: Path) -> None:
     hub = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}')
 
-    def settings(*mirrored: str) -> tuple[str, ...]:
-        return configure(tmp_path / "stan.conf", [], jetstream=f'mirror: {json.dumps(mirrored)}, url: "{hub.url}"')
+    def settings(*mirrored: str, max_msgs: int = 10) -> tuple[str, ...]:
+        jetstream = f'mirror: {json.dumps(mirrored)}, url: "{hub.url}"'
+        limits = f"store_limits {{ max_msgs: {max_msgs} }}"
+        return configure(tmp_path / "stan.conf", [], jetstream=jetstream, streaming=limits)
 
     with hub, ServerProcess(options=settings("orders", "bills", "unlisted")) as server:
         old, new = Application(server.url), Application(hub.url)
@@ -179,7 +182,7 @@ def test_switch_needs_jetstream_but_neither_its_result_nor_a_forced_way_back_doe
         move(old, "orders", "unlisted")
 
         # The source runs although no entry matches its channel any more.
-        settings("orders", "bills")
+        settings("orders", "bills", max_msgs=20)
         server.restart()
         new.write("unlisted", "3")
         assert old.copied("unlisted", 3) == (["1", "2", "3"], [])
@@ -187,6 +190,7 @@ def test_switch_needs_jetstream_but_neither_its_result_nor_a_forced_way_back_doe
 
         new.write("orders", "3")
         old.settled("orders", 3)
+        wait_until(lambda: new.api("STREAM.INFO.orders")["config"]["max_msgs"] == 20, "the raised limit", timeout_s=60)
         hub.pause()
         assert "has not caught up within 3 s" in refusal(old, "bills")
         hub.resume()
