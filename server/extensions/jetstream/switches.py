@@ -174,7 +174,7 @@ class Switches:
             await self._mirror_ended(name)  # the source reads the binding that the mirror leaves
 
         self._tasks[name] = _SourceTask(self._port, Source(self._shared, name, stream, "", self._new_mirror), may_start)
-        self._port.feeds[name] = Feed(f'stream "{stream}"', POSITION_KEY, refuses_publishes=True)
+        self._port.feeds[name] = Feed(f'the source "{name}={stream}"', POSITION_KEY, refuses_publishes=True)
 
     def stop_source(self, name: str) -> None:
         """Stop the source that a phase has started for the channel `name`, if there is one."""

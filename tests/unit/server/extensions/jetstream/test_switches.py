@@ -11,8 +11,8 @@ from server.extensions.jetstream.stream_size import Chunk
 from server.protocol.publisher_requests import MovePublishers, PlanPublishersMove
 from store.entries.operations import SetExtensionState, SetPublishers
 from store.machine.state import Refusal
+from tests.support.leader.bridged_leader import extension, leader
 from tests.support.leader.harness import Leader
-from tests.unit.server.extensions.jetstream.test_mirrors import extension, leader
 
 __all__ = ["leader"]
 
