@@ -9,6 +9,8 @@ from functools import partial
 
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.crossed_positions import acks_outside
+from server.extensions.jetstream.crossing import Crossing
 from server.extensions.jetstream.frames import stamp_of
 from server.extensions.jetstream.position import NO_ANCHOR, StreamState
 from server.extensions.jetstream.reading import StreamMessage
@@ -32,10 +34,14 @@ def is_unchanged(mark: MoveMark, message: StreamMessage) -> bool:
     return stamp_of(message.headers).sequence == message.sequence - mark.offset
 
 
-def recreated_position(mark: MoveMark, durable: DurablePosition, reused: int) -> DurablePosition:
+def recreated_position(
+    mark: MoveMark, durable: DurablePosition, reused: int, crossing: Crossing | None
+) -> DurablePosition:
     """Return the consumer's position, given the durable's in the channel and the first reused stream sequence."""
     start = min(mark.stream_seq, reused)
     acked = tuple(
         (first, min(last, reused - 1)) for first, last in durable.shifted(mark.offset).acked if first < reused
     )
+    if crossing is not None:
+        acked = acks_outside(crossing, acked)
     return DurablePosition(start, acked).starting_at(start)

@@ -3,6 +3,7 @@
 import pytest
 
 from server.extensions.durable_position import DurablePosition
+from server.extensions.jetstream.crossing import Crossing
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.jetstream.recreation import is_unchanged, recreated_position
 from store.entries.operations import MoveMark
@@ -22,12 +23,12 @@ pytestmark = pytest.mark.spec("O1289")
     ],
 )
 def test_neither_the_start_nor_an_ack_hides_a_reused_sequence(reused, expected):
-    assert recreated_position(MARK, DurablePosition(3, ((5, 6), (8, 9))), reused) == expected
+    assert recreated_position(MARK, DurablePosition(3, ((5, 6), (8, 9))), reused, None) == expected
 
 
 def test_consumer_starts_at_the_mark_wherever_the_ack_floor_is():
-    assert recreated_position(MARK, DurablePosition(7, ((9, 9),)), 111) == DurablePosition(103, ((109, 109),))
-    assert recreated_position(MARK, DurablePosition(1, ((2, 4),)), 111) == DurablePosition(105)
+    assert recreated_position(MARK, DurablePosition(7, ((9, 9),)), 111, None) == DurablePosition(103, ((109, 109),))
+    assert recreated_position(MARK, DurablePosition(1, ((2, 4),)), 111, None) == DurablePosition(105)
 
 
 @pytest.mark.parametrize(
@@ -37,3 +38,10 @@ def test_consumer_starts_at_the_mark_wherever_the_ack_floor_is():
 def test_later_message_is_unchanged_only_if_it_was_mirrored_with_the_same_offset(time_ns, header, expected):
     message = StreamMessage(105, time_ns, b"foo", b"NATS/1.0\r\n%b\r\n" % header, b"")
     assert is_unchanged(MARK, message) == expected
+
+
+@pytest.mark.spec("O1342")
+def test_no_ack_is_translated_into_a_crossing():
+    crossing = Crossing(stream_first=106, stream_last=108, channel_last=8)
+    position = recreated_position(MARK, DurablePosition(3, ((5, 6), (8, 9))), 111, crossing)
+    assert position == DurablePosition(103, ((105, 105), (109, 109)))
