@@ -67,7 +67,7 @@ def progress(
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class MigrationReport:
     """The result of `jetstream progress`."""
 
     rows: Sequence[Row]
@@ -100,9 +100,14 @@ def commands_for(address: ClusterAddress) -> Commands:
     return Commands(server, cluster)
 
 
-async def collect(data: DataLink, groups: Collection[str], leave: Sequence[str], commands: Commands) -> Progress:
+async def collect(data: DataLink, groups: Collection[str], leave: Sequence[str], commands: Commands) -> MigrationReport:
     """Check every server. `groups` are the cluster groups that the user expects, if any. Raises ServerError."""
     servers, silent = await find_servers(data, groups)
+    if ungrouped := [server for server in servers if server.is_partitioned and not server.group]:
+        warn(
+            f"warning: this covers only the {counted(len(ungrouped), 'partition')} that answered."
+            " Without cluster groups, nothing shows whether there are others"
+        )
     errors: list[str] = []
 
     async def read(server: ServerInfo) -> Listing:
@@ -128,7 +133,7 @@ async def collect(data: DataLink, groups: Collection[str], leave: Sequence[str],
         errors.append(str(error))  # the pattern may be meant for a server that has not answered
 
     # With partitioning, a client is registered with every server.
-    return Progress(rows, max(listing.client_count for listing in listings), errors)
+    return MigrationReport(rows, max(listing.client_count for listing in listings), errors)
 
 
 async def read_listing(data: DataLink, server: ServerInfo) -> Listing:
@@ -155,7 +160,7 @@ async def read_listing(data: DataLink, server: ServerInfo) -> Listing:
         request = ReadMigration(server=server.name, after_channel=after_channel, after_durable=after_durable)
 
 
-def render(report: Progress, *, is_all: bool) -> Group:
+def render(report: MigrationReport, *, is_all: bool) -> Group:
     rows = [row for row in report.rows if is_all or row.state != DONE]
     lines = list(_warnings(report.rows, is_all=is_all))
     lines += (_total(report, "channel"), _total(report, "durable"), counted(report.client_count, "STAN client"))
@@ -182,7 +187,7 @@ def _name(row: Row) -> str:
     return f"consumer {quote(row.consumer)} of {stream}" if row.consumer else stream
 
 
-def _total(report: Progress, kind: str) -> str:
+def _total(report: MigrationReport, kind: str) -> str:
     states = report.states(kind)
     total = counted(sum(states.values()), kind)
     details = ", ".join(f"{count:,} {state}" for state, count in states.items())

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Final
 
 from server.broker.channels import CONSUMER_UNCHECKED, ConsumerProblem
-from server.extensions.data_api import migration
 from server.extensions.jetstream.consumer_plans import Consumers, DurableIdentity, is_finished
 from server.extensions.jetstream.moved_consumers import MovedConsumers
 from server.extensions.jetstream.reports import CHECK_TIMEOUT_S, CHECKING_MAX
+from server.extensions.migration_listing import Item, reply, select, set_problem
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.migration_requests import MigratingDurable, MigrationPage, ReadMigration
 from store.entries.operations import MoveMark
@@ -43,13 +43,13 @@ class ConsumerReport:
 
     async def answer(self, request: ReadMigration, done: Respond[MigrationPage]) -> None:
         shell = self._port.shell
-        items: list[migration.Item] = []
-        await shell.run_in_slices(migration.select(self._port, request, items))
+        items: list[Item] = []
+        await shell.run_in_slices(select(self._port, request, items))
         await shell.run_in_slices(map(self._add, items))
         await self._check_all()
-        await shell.run_in_slices(migration.reply(self._port, items, done))
+        await shell.run_in_slices(reply(self._port, items, done))
 
-    def _add(self, item: migration.Item) -> None:
+    def _add(self, item: Item) -> None:
         """Schedule the check of a durable. If it was removed or unmarked since it was listed, it stays unchecked."""
         if not isinstance(item, MigratingDurable):
             return
@@ -62,7 +62,7 @@ class ConsumerReport:
             if stream := self._moved.stream_of(state.channels_by_id[item.channel_id]):
                 self._by_stream[stream].append(item)
         elif record.moved is not None:
-            migration.set_problem(item, TIMED_OUT)  # until its check has finished
+            set_problem(item, TIMED_OUT)  # until its check has finished
             self._marks[item.id] = record.moved
             self._by_stream[record.moved.stream].append(item)
 
@@ -109,9 +109,9 @@ class ConsumerReport:
 
             record = state.groups.get(durable.id) or state.subscriptions.get(durable.id)
             if record is None or record.moved is None:  # it was resumed or removed during the check
-                migration.set_problem(durable, CONSUMER_UNCHECKED)
+                set_problem(durable, CONSUMER_UNCHECKED)
             else:
-                migration.set_problem(durable, self._moved.problem(durable.id))
+                set_problem(durable, self._moved.problem(durable.id))
                 durable.consumer_lag = self._moved.lag(durable.id)
                 durable.dropped = self._moved.dropped(durable.id)
 

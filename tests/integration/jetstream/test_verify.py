@@ -194,6 +194,13 @@ def test_status_and_verify_cover_all_cluster_groups(tmp_path: Path) -> None:
             ("eu.a", 'not running: the channel belongs to cluster group "eu", which copies it to stream "eu-a"'),
         ]
 
+        rows = json.loads(admin("jetstream", "progress", "--json").out)["rows"]
+        assert [(row["channel"], row["cluster_group"], row["state"]) for row in rows] == [
+            ("eu.a", "eu", "mirrored"),
+            ("us.a", "us", "mirrored"),
+            ("us.b", "us", "no stream"),
+        ]
+
         us.nodes["a"].kill()
         done = admin("jetstream", "status")
         assert (done.status, "eu.a" in done.out) == (1, True)

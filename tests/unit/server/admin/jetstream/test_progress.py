@@ -6,7 +6,7 @@ import pytest
 
 from server.admin.access.connection import ClusterAddress
 from server.admin.jetstream import progress
-from server.admin.jetstream.progress import OLD_LEADER, Progress, commands_for
+from server.admin.jetstream.progress import OLD_LEADER, MigrationReport, commands_for
 from server.admin.jetstream.progress_rows import Commands, Listing, rows_of, with_left
 from server.errors import ServerError
 from server.protocol.bridge_status import BridgeStatus
@@ -68,7 +68,7 @@ def rows(channels=(), durables=(), statuses=(), served=(), **clients):
 def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
     (row,) = rows([channel(**stored)], statuses=[] if status is None else [copy(**status)])
     assert (row.state, row.lag, row.next) == expected
-    assert Progress([row], 0, []).is_finished == (row.state == "done")
+    assert MigrationReport([row], 0, []).is_finished == (row.state == "done")
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
 def test_state_lag_and_next_step_of_a_durable(fields, expected):
     found = rows([channel()], [durable(**fields)], [copy(**SOURCE)])
     assert (found[1].state, found[1].lag, found[1].next) == expected
-    assert Progress(found, 0, []).is_finished == (found[1].state == "done")
+    assert MigrationReport(found, 0, []).is_finished == (found[1].state == "done")
 
 
 def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
@@ -104,7 +104,7 @@ def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
 def test_streams_without_max_bytes_share_one_line_by_default(is_all, count):
     statuses = [copy(**SOURCE, channel=name, lacks_max_bytes=True) for name in "abc"]
     found = rows([channel(name=name) for name in "abc"], statuses=statuses)
-    texts = map(str, progress.render(Progress(found, 0, []), is_all=is_all).renderables)
+    texts = map(str, progress.render(MigrationReport(found, 0, []), is_all=is_all).renderables)
     assert sum(text.startswith("warning: ") for text in texts) == count
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from server.admin.jetstream.progress import read_listing
-from server.extensions.data_api import migration
+from server.extensions import migration_listing
 from tests.support.leader.data_requests import ask
 from tests.support.leader.harness import leading
 
@@ -13,7 +13,7 @@ from tests.support.leader.harness import leading
 @pytest.mark.spec("O1350")
 @pytest.mark.parametrize("page_max", [1, 2, 3, 500])
 def test_pages_have_each_channel_and_durable_once(monkeypatch, page_max):
-    monkeypatch.setattr(migration, "PAGE_MAX", page_max)
+    monkeypatch.setattr(migration_listing, "PAGE_MAX", page_max)
     with leading(allow_data_requests=True) as leader:
         me = leader.client()
         for name in "abc":
