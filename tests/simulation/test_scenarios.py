@@ -23,7 +23,7 @@ from tests.simulation import (  # noqa: F401  they register their scenarios
     work_queue_defects,
     work_queue_scenarios,
 )
-from tests.simulation.bridge import defects, scenarios  # noqa: F401  they register theirs too
+from tests.simulation.bridge import crossing_scenarios, defects, scenarios  # noqa: F401  they register theirs too
 from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, planted
 from tests.simulation.network import NetworkFaults

@@ -19,6 +19,7 @@ The checker excuses only the cases of which the server has no evidence:
   changed since the backup, that includes a source's copies.
 - After a restore, the mirror writes a message again if its first copy is newer than the backup and the stream's limits
   have removed it.
+- A source appends a message whose earlier copy was not recorded, and was then removed by the stream's limits.
 - JetStream loses confirmed messages after their channel was deleted, or after the check that permitted the deletion.
 - JetStream loses messages that applications published to the stream.
 - An application's message takes the sequence of one that JetStream has lost, and the stream's limits remove it before
@@ -232,7 +233,9 @@ class Checker:
         """Check the rules that hold at all times."""
         removed_to = self.stream.last_seq - len(self.stream.messages)
         traceable = (one for one in self._arrived(math.inf) if one.seq > removed_to or one.seq not in self._forgotten)
-        in_stream = [one.packet.data for one in traceable]
+        appended = (one for one in self.stream.history if b"\r\nStan-Appended: " in one.packet.headers)
+        unseen_to = {one.packet.data: one.removed_to for one in appended}
+        in_stream = [one.packet.data for one in traceable if one.seq > unseen_to.get(one.packet.data, 0)]
         in_channel = [(one.data, one.deleted_at) for one in self.timeline.messages]
         _forbid("duplicate", "messages are in the stream twice", duplicated(in_stream))
         _forbid("duplicate", "messages are in the channel twice", duplicated(in_channel))
@@ -255,6 +258,9 @@ class Checker:
         copied = {one.data for one in line.messages} | self._excused
         uncopied = [one for one in self._published(time) if one.packet.data not in copied]
         absent = self._absent([one for one in line.messages if one.time < time], time)
+        if is_mirror:  # one loss stands for a displaced message and for the one that took its sequence
+            taken = {one.seq + row.offset for one in absent if self._has_latest_offset(one)}
+            uncopied = [one for one in uncopied if one.seq not in taken]
         unnamed, shifted = [], []
         for one in absent:
             if one.seq in _numbers(row.unmirrored, deleted if one.deleted_at < math.inf else ()):

@@ -1,14 +1,17 @@
 """The planted defects of the JetStream bridge. Importing this module adds them to `DEFECTS`."""
 
+import math
 from typing import Any
 
 from server.admin.jetstream import status
 from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
-from server.extensions.jetstream import position_channel, streams
+from server.extensions.jetstream import position_channel, source, streams
+from server.extensions.jetstream.appending import Appender
 from server.extensions.jetstream.backlog_comparison import Differences
 from server.extensions.jetstream.binding import Binding
+from server.extensions.jetstream.crossing_room import Capacity
 from server.extensions.jetstream.durable_moves import DurableMove
 from server.extensions.jetstream.mirrors import Mirrors
 from tests.simulation.defects import DEFECTS, Defect
@@ -27,6 +30,10 @@ def _skip_mirror(state: Any, channel: Any, *others: Any) -> holds.Hold:
 
 async def _find_nothing(*_arguments: object) -> int:
     return 0
+
+
+async def _find_no_range(*_arguments: object) -> list[tuple[int, int]]:
+    return []
 
 
 async def _find_no_difference(*_arguments: object) -> Differences:
@@ -93,6 +100,36 @@ DEFECTS |= {
         lambda: [(position_channel, "_search", _find_nothing)],
         "upgraded_source_without_its_position_channel",
         ("duplicate",),
+    ),
+    "append_without_a_search": Defect(
+        "a new leader does not look for the copies that the former one has appended",
+        lambda: [(Appender, "_search", _find_nothing)],
+        "kill_during_an_append",
+        ("duplicate",),
+    ),
+    "appended_copy_returns": Defect(
+        "a source copies appended messages back to their channel",
+        lambda: [(source, "is_appended", lambda *_: False)],
+        "early_publisher",
+        ("duplicate",),
+    ),
+    "crossing_without_room": Defect(
+        "a crossing ignores the limits of both sides",
+        lambda: [(source, "capacity_of", lambda *_: Capacity(math.inf, math.inf))],
+        "backlog_as_large_as_the_limits",
+        ("avoidable",),
+    ),
+    "skipped_displacement": Defect(
+        "a source starts after a message that displaced a mirrored one",
+        lambda: [(source, "displaced", _find_no_range)],
+        "displaced_messages",
+        ("unreported", "avoidable"),
+    ),
+    "unnoticed_loss_of_copies": Defect(
+        "a source does not check that the stream still has the last appended copy",
+        lambda: [(Appender, "_has_lost_end", _find_nothing)],
+        "lost_tail_during_an_append",
+        ("unreported", "avoidable"),
     ),
     "acks_overtake_the_mirror": Defect(
         "remove_acked does not wait for the mirror",

@@ -100,7 +100,11 @@ class World(Simulation):
             await client.connect()
             for _ in range(count):
                 client.publish(NAME)
-        for _ in range(count * (self.has_applications and self.site.is_up)):
+        if self.has_applications and self.site.is_up:
+            self.publish_to_stream(count)
+
+    def publish_to_stream(self, count: int) -> None:
+        for _ in range(count):
             data = b"application:%d" % next(self.numbers)
             self.checker.ledger.sent[data] = "application"
             self.site.model.receive(Packet(NAME, data=data))
@@ -157,10 +161,12 @@ class World(Simulation):
         for host in hosts:
             host.is_wanted = True
 
-    def restart(self, options: JetStreamOptions, second: JetStreamOptions | None = None) -> None:
+    def restart(
+        self, options: JetStreamOptions, second: JetStreamOptions | None = None, *, down_s: float = 0.5
+    ) -> None:
         """Restart all nodes with another `jetstream` section. The `second` cluster group may get a different one."""
         self.note(f"-- restart with {options.mirror=} {options.source=}")
-        self._stop(self.groups, 0.5)
+        self._stop(self.groups, down_s)
         self.checker.reversed_at, self.has_applications = self.time.now, bool(options.source)
         for group, own in zip(self.groups, (options, second or options), strict=False):
             group.settings["jetstream"] = own
