@@ -89,6 +89,8 @@ def run_until_it_fails(scenario: str) -> None:
     "O980",
     "O981",
     "O1095",
+    "O1330",
+    "O1331",
     "R21",
 )
 @pytest.mark.slow
