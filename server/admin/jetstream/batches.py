@@ -58,7 +58,7 @@ class Outcome:
         return cls(REFUSED if isinstance(error, RefusedError) else "failed", str(error), is_failure=True)
 
 
-class Batch:
+class ItemBatch:
     """Collects the outcomes of a command's items, and prints each one as soon as it is known.
 
     With `as_json`, stdout has only the final list, and the lines of failures go to stderr.

@@ -33,7 +33,7 @@ class MoveBackOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class Rollback:
+class MoveBack:
     """The return to one durable, with the `position` that its preview has found. Its methods raise ServerError."""
 
     durable: DurableInfo
@@ -41,7 +41,7 @@ class Rollback:
     position: ConsumerPosition
 
     @classmethod
-    async def prepare(cls, data: DataLink, durable: DurableInfo, options: MoveBackOptions) -> "Rollback":
+    async def prepare(cls, data: DataLink, durable: DurableInfo, options: MoveBackOptions) -> "MoveBack":
         request = FindConsumerPosition(
             channel=options.channel, id=durable.id, consumer=options.consumer, force=options.force
         )
@@ -73,8 +73,8 @@ def move_back(
     """Clear the mark of the durable that `names` identifies. Neither its position nor its consumer is changed."""
     channel = options.channel
 
-    async def preview(data: DataLink) -> Rollback:
-        return await Rollback.prepare(data, await find_durable(data, channel, *names), options)
+    async def preview(data: DataLink) -> MoveBack:
+        return await MoveBack.prepare(data, await find_durable(data, channel, *names), options)
 
     rollback = run_linked(address, preview)
     durable, position = rollback.durable, rollback.position

@@ -8,8 +8,8 @@ from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import DataLink, run_linked
 from server.admin.channels.matching import ChannelDirectory, Match
 from server.admin.consumers.durables import durable_pages, wait_for_earlier_removals
-from server.admin.jetstream.batches import REFUSED, SKIPPED, Batch, Outcome, Subject
-from server.admin.jetstream.move_back import RESET_CONDITION, MoveBackOptions, Rollback, describe_position
+from server.admin.jetstream.batches import REFUSED, SKIPPED, ItemBatch, Outcome, Subject
+from server.admin.jetstream.move_back import RESET_CONDITION, MoveBack, MoveBackOptions, describe_position
 from server.admin.jetstream.move_forward import Move, MoveDurableOptions, describe_consumer, usage_note
 from server.admin.jetstream.move_requests import confirm_with_level, require_new_leader
 from server.admin.terminal.output import counted
@@ -61,7 +61,7 @@ class _Found:
 # ---- selecting
 
 
-async def _select(data: DataLink, batch: Batch, selection: Selection, *, dry_run: bool) -> list[_Found]:
+async def _select(data: DataLink, batch: ItemBatch, selection: Selection, *, dry_run: bool) -> list[_Found]:
     """Return the selected durables, ordered by channel and ID. Report each channel that cannot be read."""
     matches = await ChannelDirectory(data, selection.cluster_groups).match([selection.channel])
     owners: dict[str | None, str] = {}
@@ -96,7 +96,7 @@ async def _read_durables(data: DataLink, channel: str, selection: Selection) -> 
 
 def _run_planned(
     address: ClusterAddress,
-    batch: Batch,
+    batch: ItemBatch,
     planned: Sequence[tuple[_Found, Planned]],
     change: Callable[[DataLink, Planned], Awaitable[Outcome]],
     *,
@@ -132,7 +132,7 @@ def move_many(
     as_json: bool,
 ) -> None:
     """Move every selected durable that is offline. Exit with status 1 if any is, or would be, left out."""
-    batch = Batch(as_json=as_json, dry_run=dry_run)
+    batch = ItemBatch(as_json=as_json, dry_run=dry_run)
     planned = run_linked(address, lambda data: _plan_moves(data, batch, selection, options, dry_run=dry_run))
     plans = [move.planned for _, move in planned]
     for plan in plans:
@@ -158,7 +158,7 @@ def move_many(
 
 
 async def _plan_moves(
-    data: DataLink, batch: Batch, selection: Selection, options: MoveDurableOptions, *, dry_run: bool
+    data: DataLink, batch: ItemBatch, selection: Selection, options: MoveDurableOptions, *, dry_run: bool
 ) -> list[tuple[_Found, Move]]:
     """Plan the moves so that no two consumers get the same name, and they can therefore run in any order."""
 
@@ -196,18 +196,18 @@ def move_many_back(
     address: ClusterAddress, selection: Selection, *, force: bool, yes: bool, dry_run: bool, as_json: bool
 ) -> None:
     """Clear the mark of every selected durable that has one. Exit with status 1 if any keeps, or would keep, it."""
-    batch = Batch(as_json=as_json, dry_run=dry_run)
+    batch = ItemBatch(as_json=as_json, dry_run=dry_run)
 
-    async def plan_all(data: DataLink) -> list[tuple[_Found, Rollback]]:
-        async def prepare(found: _Found) -> tuple[_Found, Rollback] | Outcome:
+    async def plan_all(data: DataLink) -> list[tuple[_Found, MoveBack]]:
+        async def prepare(found: _Found) -> tuple[_Found, MoveBack] | Outcome:
             if not found.durable.moved_consumer:
                 return Outcome(SKIPPED, "it is not marked as moved")
             options = MoveBackOptions(found.channel, None, force, found.owner)
-            return found, await Rollback.prepare(data, found.durable, options)
+            return found, await MoveBack.prepare(data, found.durable, options)
 
         return await batch.run(await _select(data, batch, selection, dry_run=dry_run), _Found.subject, prepare)
 
-    async def change(data: DataLink, rollback: Rollback) -> Outcome:
+    async def change(data: DataLink, rollback: MoveBack) -> Outcome:
         return _back_outcome("moved back", await rollback.run(data, rollback.options.owner))
 
     planned = run_linked(address, plan_all)

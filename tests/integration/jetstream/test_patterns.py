@@ -143,6 +143,7 @@ def test_one_command_moves_the_publishers_of_all_groups_and_back(app: Applicatio
     fill(app, ["shop.eu", "shop.us", "shop.dead"])
     assert results(app, "move-publishers shop.* --yes") == ["shop.dead skipped", "shop.eu moved", "shop.us moved"]
     assert "publishers have moved" in app.publish("shop.us", "late")
+    assert results(app, "verify shop.*") == ["shop.dead equal", "shop.eu skipped", "shop.us skipped"]
     assert results(app, "move-publishers shop.dead shop.eu --yes", 1) == ["shop.dead refused", "shop.eu already moved"]
 
     expected = ["shop.dead already open", "shop.eu moved back", "shop.us moved back"]

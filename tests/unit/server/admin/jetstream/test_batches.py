@@ -7,7 +7,7 @@ import pytest
 import typer
 
 from server.admin.access.retries import UnknownOutcomeError
-from server.admin.jetstream.batches import SKIPPED, Batch, Outcome, Subject
+from server.admin.jetstream.batches import SKIPPED, ItemBatch, Outcome, Subject
 from server.protocol.error_codes import RefusedError
 
 pytestmark = pytest.mark.spec("O1360")
@@ -33,7 +33,7 @@ def run(batch, *names):
 
 
 def test_failures_stop_no_other_item_and_a_note_is_printed_once(capsys):
-    assert run(Batch(as_json=False), "refused", "a", "silent", "other", "b") == 1
+    assert run(ItemBatch(as_json=False), "refused", "a", "silent", "other", "b") == 1
     out, err = capsys.readouterr()
     assert out.splitlines() == [
         "refused: refused: no\\x1b",
@@ -47,11 +47,11 @@ def test_failures_stop_no_other_item_and_a_note_is_printed_once(capsys):
 
 
 def test_skipped_item_is_not_a_failure():
-    assert run(Batch(as_json=False), "a", "other") == 0
+    assert run(ItemBatch(as_json=False), "a", "other") == 0
 
 
 def test_json_is_one_sorted_list_and_failures_are_also_on_stderr(capsys):
-    assert run(Batch(as_json=True, dry_run=True), "refused", "other", "a") == 1
+    assert run(ItemBatch(as_json=True, dry_run=True), "refused", "other", "a") == 1
     out, err = capsys.readouterr()
     assert json.loads(out) == [
         {"channel": "a", "result": "moved", "next": 1, "dry_run": True},
@@ -73,5 +73,5 @@ def test_items_run_concurrently_up_to_the_limit_and_keep_their_order():
         return name
 
     names = list("0123456789")
-    assert asyncio.run(Batch(as_json=False).run(names, Subject.channel, overlap, limit=3)) == names
+    assert asyncio.run(ItemBatch(as_json=False).run(names, Subject.channel, overlap, limit=3)) == names
     assert max(counts) == 3
