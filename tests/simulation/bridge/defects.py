@@ -8,7 +8,7 @@ from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream import position_channel, source, streams
-from server.extensions.jetstream.appending import Appender
+from server.extensions.jetstream.appending import StreamAppender
 from server.extensions.jetstream.backlog_comparison import Differences
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.crossing_room import Capacity
@@ -103,7 +103,7 @@ DEFECTS |= {
     ),
     "append_without_a_search": Defect(
         "a new leader does not look for the copies that the former one has appended",
-        lambda: [(Appender, "_search", _find_nothing)],
+        lambda: [(StreamAppender, "_search", _find_nothing)],
         "kill_during_an_append",
         ("duplicate",),
     ),
@@ -127,7 +127,7 @@ DEFECTS |= {
     ),
     "unnoticed_loss_of_copies": Defect(
         "a source does not check that the stream still has the last appended copy",
-        lambda: [(Appender, "_has_lost_end", _find_nothing)],
+        lambda: [(StreamAppender, "_has_lost_end", _find_nothing)],
         "lost_tail_during_an_append",
         ("unreported", "avoidable"),
     ),
