@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from server.extensions.jetstream.crossing_room import Capacity, Step, next_step
+from server.extensions.jetstream.crossing_room import Capacity, ExchangeStep, next_step
 
 LIMIT = 6
 CHUNK = 4
@@ -90,7 +90,7 @@ class World:
         if self.flaw is not Flaw.NO_SEARCH:
             unknown = self.stream[max(self.stream_last, first_of(self.stream) - 1) :]
             self.next = max([self.next, *(message.appended_from + 1 for message in unknown)])
-        step = Step()
+        step = ExchangeStep()
         while True:
             step = self.choose(has_copied=step.copy > 0)
             if step.append:
@@ -103,12 +103,12 @@ class World:
         channel_span = len(self.channel) + 1 - self.next if self.next <= self.owed_to else 0
         return channel_span, len(self.stream) - self.passed
 
-    def choose(self, *, has_copied: bool) -> Step:
+    def choose(self, *, has_copied: bool) -> ExchangeStep:
         channel_span, stream_span = self.spans()
         if self.flaw is Flaw.APPEND_FIRST and channel_span:
-            return Step(append=CHUNK)
+            return ExchangeStep(append=CHUNK)
         if self.flaw is Flaw.COPY_FIRST and stream_span:
-            return Step(copy=CHUNK)
+            return ExchangeStep(copy=CHUNK)
         capacity = Capacity(LIMIT, LIMIT)
         return next_step(capacity, channel_span=channel_span, stream_span=stream_span, has_copied=has_copied)
 

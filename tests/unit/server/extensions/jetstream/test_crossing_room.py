@@ -9,7 +9,7 @@ from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.crossing_room import (
     STEP_MAX,
     Capacity,
-    Step,
+    ExchangeStep,
     capacity_of,
     limit_refusal,
     next_step,
@@ -37,13 +37,13 @@ def stream(*, is_managed=False, mean=0, **settings):
 @pytest.mark.parametrize(
     ("channel_span", "stream_span", "has_copied", "step"),
     [
-        (0, 99, True, Step(copy=STEP_MAX)),
-        (20, 5, False, Step(copy=30)),
-        (20, 5, True, Step(append=45)),
-        (20, 50, True, Step(copy=30)),
-        (20, 0, False, Step(append=50)),
-        (50, 1, False, Step(append=49)),  # a copy would evict the first owed message
-        (50, 50, False, Step(copy=1)),
+        (0, 99, True, ExchangeStep(copy=STEP_MAX)),
+        (20, 5, False, ExchangeStep(copy=30)),
+        (20, 5, True, ExchangeStep(append=45)),
+        (20, 50, True, ExchangeStep(copy=30)),
+        (20, 0, False, ExchangeStep(append=50)),
+        (50, 1, False, ExchangeStep(append=49)),  # a copy would evict the first owed message
+        (50, 50, False, ExchangeStep(copy=1)),
     ],
 )
 def test_step_evicts_nothing_unless_both_sides_are_full(channel_span, stream_span, has_copied, step):
@@ -53,7 +53,7 @@ def test_step_evicts_nothing_unless_both_sides_are_full(channel_span, stream_spa
 
 @pytest.mark.spec("O1340")
 def test_step_without_limits_is_finite():
-    assert next_step(Capacity(math.inf, math.inf), channel_span=1, stream_span=0) == Step(append=STEP_MAX)
+    assert next_step(Capacity(math.inf, math.inf), channel_span=1, stream_span=0) == ExchangeStep(append=STEP_MAX)
 
 
 @pytest.mark.spec("O1340")
