@@ -3,7 +3,8 @@
 Usage: shop_service.py stan|jetstream NAME [--reads CHANNEL ...] [--group GROUP] [--writes CHANNEL ...]
 
 A service that reads publishes each message again before it acknowledges it. One that only writes makes up orders. The
-file NAME.log gets the line `TIME EVENT CHANNEL DATA` for each message that is `processed`, or whose publish is `acked`.
+file NAME.log gets the line `TIME EVENT CHANNEL DATA` for each message that is `processed`, or whose publish is `acked`
+or `refused` because the channel's publishers have moved to JetStream.
 """
 
 import argparse
@@ -40,11 +41,14 @@ class Service:
         print(f"{time.monotonic():.3f} {event} {channel} {data.decode()}", file=self.log, flush=True)
 
     async def publish(self, channel, data):
-        """Publish until the message is acknowledged."""
+        """Publish until the message is acknowledged, or until a service that only writes finds its channel moved."""
         while True:
             try:
                 await self.send(channel, data)
             except FAILURES as error:
+                if isinstance(error, stan.StanError) and "JetStream" in str(error) and not self.options.reads:
+                    self.record("refused", channel, data)
+                    return
                 print(f"{self.options.name} publishes again: {error!r}", file=sys.stderr)
                 await asyncio.sleep(PAUSE_S)
             else:

@@ -2,13 +2,14 @@
 
 The cluster is that of docs/operate/secure.md. The publishers `shop` and `store` write to `orders.eu` and `orders.us`.
 `billing` and `invoicing` read the former, and `invoicing` writes to `bills`, which `ledger` reads. The queue group
-`shipping` reads all orders.
+`shipping` reads all orders, including those that `branches` writes to 57 more channels.
 """
 
 import itertools
+import json
 import re
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
@@ -34,18 +35,24 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
 
 NODES = ("node-1", "node-2", "node-3")
 ORIGINAL_ORDERS = ("tea", "milk", "cake")
+BRANCHES = tuple(f"orders.branch{number}" for number in range(57))
 SERVICES = {
     "shop": "--writes orders.eu",
     "store": "--writes orders.us",
+    "branches": f"--writes {' '.join(BRANCHES)}",
     "billing": "--reads orders.eu",
     "invoicing": "--reads orders.eu --writes bills",
-    "shipping": "--reads orders.eu orders.us --group workers",
+    "shipping": f"--reads orders.eu orders.us {' '.join(BRANCHES)} --group workers",
     "ledger": "--reads bills",
 }
 READERS = {"orders.eu": ("billing", "invoicing", "shipping"), "orders.us": ("shipping",), "bills": ("ledger",)}
+READERS |= dict.fromkeys(BRANCHES, ("shipping",))
+
+PROGRESS = "stan-admin jetstream progress --server local://"
+WAIT_FOR_STREAMS = "until stan-admin jetstream status --server local:// >status.txt; do sleep 0.2; done"
 
 STEP = 20
-"""The number of new messages per channel that each check of the traffic waits for."""
+"""The number of new messages per channel that each check of the traffic waits for. A branch needs only one."""
 
 
 def write_original_data(directory: Path) -> None:
@@ -99,6 +106,15 @@ class Machines:
     def stop(self, node: str) -> None:
         self._terminal.run(f"kill ${self._variable(node)}; wait ${self._variable(node)}")
 
+    def leader(self) -> str:
+        for node in NODES:
+            self.run(node, "curl -fs http://127.0.0.1:8222/streaming/serverz >serverz.json")
+        roles = {json.loads((self.directory / node / "serverz.json").read_text())["role"]: node for node in NODES}
+        return roles["Leader"]
+
+    def crash(self, node: str) -> None:
+        self._terminal.run(f"kill -9 ${self._variable(node)}; wait ${self._variable(node)}")
+
     def wait_ready(self) -> None:
         for node in NODES:
             self.run(node, self._wait_ready)
@@ -137,6 +153,8 @@ class Shop:
         self.directory = directory
         self.python = f"PYTHONPATH={stan_client().environment['PYTHONPATH']} {sys.executable}"
         self._reported = 0.0
+        self._offsets = dict.fromkeys(SERVICES, 0)
+        self._events: dict[tuple[str, str, str], list[tuple[float, str]]] = defaultdict(list)
         for name in SERVICES:
             (directory / f"{name}.log").touch()
 
@@ -150,10 +168,15 @@ class Shop:
             self._terminal.run(f"kill ${name}; wait ${name}; test $? = 0")
 
     def events(self, name: str, event: str, channel: str) -> list[tuple[float, str]]:
-        """Return the time and data of each message of `channel` that the service has `processed` or had `acked`."""
-        *lines, _unfinished = (self.directory / f"{name}.log").read_text().split("\n")
-        rows = map(str.split, lines)
-        return [(float(time), data) for time, *kind, data in rows if kind == [event, channel]]
+        """Return the time and data of each message of `channel` that the service has logged with `event`."""
+        with (self.directory / f"{name}.log").open("rb") as log:
+            log.seek(self._offsets[name])
+            *lines, _unfinished = log.read().split(b"\n")
+        for line in lines:
+            self._offsets[name] += len(line) + 1
+            time, kind, subject, data = line.decode().split()
+            self._events[name, kind, subject].append((float(time), data))
+        return self._events[name, event, channel]
 
     def processed(self, name: str, channel: str) -> Counter[str]:
         return Counter(data for _, data in self.events(name, "processed", channel))
@@ -163,7 +186,9 @@ class Shop:
         return published | set(ORIGINAL_ORDERS if channel == "orders.eu" else ())
 
     def wait_published(self, channel: str) -> None:
-        goal = len(self.acked(channel)) + STEP
+        self._wait_acked(channel, len(self.acked(channel)) + STEP)
+
+    def _wait_acked(self, channel: str, goal: int) -> None:
         wait_until(lambda: len(self.acked(channel)) >= goal, f"publishes to {channel}", timeout_s=TIMEOUT_S)
 
     def wait_processed(self, channel: str) -> None:
@@ -178,8 +203,10 @@ class Shop:
 
     def check_traffic(self) -> None:
         """Check that new messages flow through every service, and that none has skipped an earlier one."""
+        counts = {channel: len(self.acked(channel)) for channel in READERS}
+        for channel, count in counts.items():
+            self._wait_acked(channel, count + (1 if channel in BRANCHES else STEP))
         for channel in READERS:
-            self.wait_published(channel)
             self.wait_processed(channel)
 
     def report_pauses(self, step: str) -> None:
@@ -194,7 +221,7 @@ class Shop:
 def move_subscribers(terminal: Terminal, shop: Shop, page: Page) -> None:
     """Move `shipping` for good. Move `billing`, and take it back."""
     shop.stop("shipping")
-    terminal.run(alone(*page.take("shipping")), *2 * ['…consumer "shipping-workers" of stream …'])
+    terminal.run(alone(*page.take("shipping")), *(2 + len(BRANCHES)) * ['…consumer "shipping-workers"…'])
     shop.start("jetstream", "shipping")
 
     shop.stop("billing")
@@ -216,19 +243,17 @@ def move_subscribers(terminal: Terminal, shop: Shop, page: Page) -> None:
     assert len(repeated) < STEP, "the old subscriber repeats the work of the new one"
 
 
-def move_publishers(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> None:
-    """Switch the channels in two waves, and move the remaining subscribers between them."""
-    # The first wave includes both sides of `invoicing`. Two subscribers stay behind, and `store` keeps publishing.
+def move_publishers(terminal: Terminal, shop: Shop, page: Page) -> None:
+    """Switch both sides of `invoicing`. Two subscribers stay behind, and then follow, each with a backlog."""
     shop.stop("shop", "invoicing")
     terminal.run("stan-admin jetstream move-durable orders.eu invoicing --yes --server local://")
-    (verify,), (sources,) = page.take("jetstream verify"), page.take("source:")
-    terminal.run(alone(verify), *2 * ["…are equal from sequence 1 …"])
-    machines.restart_with(sources)
+    move, *moved = page.take("move-publishers")
+    terminal.run(alone(move), *(f"…{line}" for line in moved))
     shop.start("jetstream", "shop", "invoicing")
     shop.check_traffic()
-    shop.report_pauses("first wave")
+    shop.report_pauses("first switch")
 
-    # They follow their publishers, each with a backlog.
+    terminal.run(f"! {PROGRESS}", "orders.us …move-publishers orders.us…", "bills ledger …move-durable bills ledger…")
     shop.stop("billing", "ledger")
     shop.wait_published("bills")
     terminal.run("stan-admin jetstream move-durable orders.eu billing --replace --yes --server local://")
@@ -236,19 +261,31 @@ def move_publishers(terminal: Terminal, machines: Machines, shop: Shop, page: Pa
     shop.start("jetstream", "billing", "ledger")
     shop.check_traffic()
 
-    shop.stop("store")
-    terminal.run("stan-admin jetstream verify orders.us --server local://")
-    machines.restart_with(sources.replace('"bills=bills"', '"bills=bills", "orders.us=orders-us"'))
-    shop.start("jetstream", "store")
+
+def move_publishers_through_a_crash(terminal: Terminal, machines: Machines, shop: Shop) -> None:
+    """Switch the other 58 channels while their old publishers run, and kill the leader at the first refused publish."""
+    move = "stan-admin jetstream move-publishers 'orders.*' --yes --server local://"
+    leader = machines.leader()
+    terminal.run(f"{move} >interrupted.txt 2>&1 &\nmove=$!")
+    terminal.run("until grep -q ' refused ' store.log branches.log; do sleep 0.01; done")
+    machines.crash(leader)
+    terminal.run("wait $move")
+    print("the interrupted command:", *(machines.directory / "interrupted.txt").read_text().splitlines()[-2:])
+
+    # The node's NATS server has died too, so some streams elect a leader.
+    machines.start(leader)
+    machines.wait_ready()
+    terminal.run(WAIT_FOR_STREAMS)
+    terminal.run(move)
+    shop.stop("store", "branches")
+    shop.start("jetstream", "store", "branches")
     shop.check_traffic()
-    shop.report_pauses("second wave")
+    shop.report_pauses("switch with a crash")
 
 
 def finish(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> None:
     """Replace the nodes with nats-server, go back, replace them again, and delete the channels' data."""
-    terminal.run(alone(*page.take("clients ls")), *(f"{channel} from …" for channel in READERS))
-    terminal.run("stan-admin clients ls --server local:// --json", "[]")
-    terminal.run("stan-admin durables ls --server local:// | grep -c ' moved *$'", "5")
+    terminal.run(alone(*page.take("jetstream progress")))
     (print_config,), (serve,) = page.take("--print_nats_config"), page.take("nats-server -c")
     (wait_healthy,) = page.take("healthz")
 
@@ -256,12 +293,12 @@ def finish(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> No
         machines.stop(node)
         machines.start(node, serve)
         machines.run(node, wait_healthy)
-        shop.check_traffic()
 
     for node in NODES:
         machines.run(node, print_config)
         assert (machines.directory / node / "nats.conf").stat().st_mode & 0o077 == 0
         replace(node)
+        shop.check_traffic()
         terminal.run(f"head -n 1 </dev/tcp/{node}/4222", 'INFO …"auth_required":true…"tls_required":true…')
 
     # The way back from the last step.
@@ -269,9 +306,9 @@ def finish(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> No
         machines.stop(node)
         machines.start(node)
         machines.run(node, wait_healthy)
-        shop.check_traffic()
     machines.wait_ready()
-    terminal.run("until stan-admin jetstream status --server local://; do sleep 0.2; done")
+    terminal.run(WAIT_FOR_STREAMS)
+    terminal.run(PROGRESS)
 
     # The streams survive the deletion. All nodes restart together, so that none can refill another.
     (delete,) = page.take("-delete")
@@ -299,14 +336,15 @@ def test_from_the_original_to_plain_nats(tmp_path: Path) -> None:
         shop.check_traffic()
 
         machines.restart_with(*Page("docs/operate/jetstream/README.md").take("mirror:"))
-        terminal.run("until stan-admin jetstream status --server local://; do sleep 0.2; done")
+        terminal.run(WAIT_FOR_STREAMS)
         shop.check_traffic()
         shop.report_pauses("mirrors")
         move_subscribers(terminal, shop, page)
-        move_publishers(terminal, machines, shop, page)
+        move_publishers(terminal, shop, page)
+        move_publishers_through_a_crash(terminal, machines, shop)
         finish(terminal, machines, shop, page)
 
-        shop.stop("shop", "store")
+        shop.stop("shop", "store", "branches")
         for channel in READERS:
             shop.wait_processed(channel)
         assert shop.acked("orders.eu") <= set(shop.processed("ledger", "bills"))
