@@ -285,7 +285,8 @@ def move_publishers_through_a_crash(terminal: Terminal, machines: Machines, shop
 
 def finish(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> None:
     """Replace the nodes with nats-server, go back, replace them again, and delete the channels' data."""
-    terminal.run(alone(*page.take("jetstream progress")))
+    progress, *_unfinished_output = page.take("jetstream progress")
+    terminal.run(alone(progress))
     (print_config,), (serve,) = page.take("--print_nats_config"), page.take("nats-server -c")
     (wait_healthy,) = page.take("healthz")
 
