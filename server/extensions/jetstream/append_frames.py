@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from server.config.units import quote
+from server.errors import NatsUnavailableError
 from server.extensions.jetstream.api import NOT_CONNECTED, REQUEST_TIMEOUT_S, JetStreamError, error_from_reply
 from server.extensions.jetstream.frames import HEADERS_MAX_BYTES, reply_header
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
@@ -79,10 +80,10 @@ async def publish(link: Link, config: Info, subject: str, messages: Mapping[int,
             too_large.append(seq)
         else:
             frames.append(head + frame)
-    return (await _send(link, inbox, frames) if frames else 0), too_large
+    return (await _send(link, subject, inbox, frames) if frames else 0), too_large
 
 
-async def _send(link: Link, inbox: str, frames: list[bytes]) -> int:
+async def _send(link: Link, subject: str, inbox: str, frames: list[bytes]) -> int:
     """Return the highest stream sequence of `frames` once JetStream has acknowledged them all."""
     sequences: list[int] = []
     errors: list[JetStreamError] = []
@@ -103,10 +104,9 @@ async def _send(link: Link, inbox: str, frames: list[bytes]) -> int:
 
     sid = link.listen_to_reads(inbox, on_acks)
     try:
-        if not link.write(frames):
-            raise JetStreamError(NOT_CONNECTED)
         with suppress(TimeoutError):  # after a stall of this process, the acks and the timeout come together
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                await _write(link, subject, frames)
                 await is_answered.wait()
     finally:
         link.unsubscribe(sid)
@@ -115,3 +115,22 @@ async def _send(link: Link, inbox: str, frames: list[bytes]) -> int:
     if not is_answered.is_set():
         raise JetStreamError(f"JetStream did not acknowledge messages within {REQUEST_TIMEOUT_S:.0f} s")
     return max(sequences)
+
+
+async def _write(link: Link, subject: str, frames: list[bytes]) -> None:
+    """Send `frames`. Raises JetStreamError at once if NATS denies `subject`, since no copying runs until a timeout."""
+    optional = link.connection.optional_subjects
+    optional.add(subject, "the stream does not get the messages of its channel")
+    optional.denied.discard(subject)
+    if not link.write(frames):
+        raise JetStreamError(NOT_CONNECTED)
+    try:
+        await link.connection.barrier()  # a denial precedes the PONG
+    except NatsUnavailableError as error:
+        raise JetStreamError(NOT_CONNECTED) from error
+    if subject in optional.denied:
+        raise JetStreamError(
+            f"NATS does not permit this server to publish to {quote(subject)}: grant that permission, because copying "
+            "stops before the channel's limits would remove those messages. Only if nobody needs them, purge them "
+            "from the channel instead"
+        )

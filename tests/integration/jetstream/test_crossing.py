@@ -2,13 +2,17 @@
 
 import asyncio
 from base64 import b64decode
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from server.admin.access.connection import ClusterAddress
+from server.admin.messages.fetching import fetch
 from tests.support.clients.jetstream import Application, configure, jetstream_in, payloads, stream_of, trouble
 from tests.support.clients.raw_client import RawClient
 from tests.support.network.raw_nats import RawNats
+from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 
 
@@ -23,6 +27,10 @@ def block(app: Application, name: str, backlog: list[str], *, early: list[str], 
     app.write(name, *early)
     trouble(app, name, "another publisher")
     assert app.publish(name, *backlog, reply=reply) == ""
+
+
+def has_messages(app: Application, count: int) -> bool:
+    return len(list(fetch(ClusterAddress(server=app.url), "orders", count=None))) >= count
 
 
 @pytest.mark.spec("O737", "O1330", "O1332", "O1333", "O1334")
@@ -108,3 +116,39 @@ def test_kill_during_an_append_loses_and_repeats_nothing(tmp_path: Path) -> None
             assert old.copied("orders", 302) == (["first", *map(bytes.decode, backlog), "x"], [])
             assert [data for _, data in asyncio.run(stream_of(hub.url, "orders", 302))] == [b"first", b"x", *backlog]
             assert not old.statuses()["orders"].get("lost")
+
+
+@pytest.mark.spec("O1334", "O1380")
+def test_source_that_may_not_publish_copies_between_its_attempts_to_append(tmp_path: Path) -> None:
+    file = tmp_path / "stan.conf"
+    users = """no_auth_user: app
+    authorization { users: [
+        { user: app, password: secret }
+        { user: reader, password: secret, permissions: { publish: ["$JS.API.>", "$JS.ACK.>"] } }
+    ] }"""
+    with jetstream_in(tmp_path, users) as hub:
+        writer = f'url: "{hub.url}"'
+        reader = writer.replace("//", "//reader:secret@")
+        with ServerProcess(options=configure(file, [], jetstream=f'mirror: ["orders"], {writer}')) as server:
+            old, new = Application(server.url), Application(hub.url)
+            old.publish("orders", "first")
+            old.settled("orders", 1)
+            new.write("orders", "x")
+            trouble(old, "orders", "another publisher")
+            old.publish("orders", "owed")
+            server.stop()
+            configure(file, ["orders"], jetstream=reader)
+            server.start()
+            trouble(old, "orders", 'NATS does not permit this server to publish to "orders"')
+
+            # Each message waits for the previous one, so a source that copied only at its attempts would need 30.
+            for count, text in enumerate(texts(1, 30), 4):
+                new.write("orders", text)
+                wait_until(partial(has_messages, old, count), f"message {text} in the channel", timeout_s=60)
+            assert 0 < hub.log.count("Publish Violation") < 30
+
+            server.stop()
+            configure(file, ["orders"], jetstream=writer)
+            server.start()
+            assert old.copied("orders", 33) == (["first", "owed", "x", *texts(1, 30)], [])
+            assert payloads(new, "orders").split() == ["first", "x", *texts(1, 30), "owed"]
