@@ -352,6 +352,7 @@ def test_survey_keeps_no_new_objects_for_consumers_that_have_not_changed(leader)
     leader.loop.move(SURVEY_S)
     losses(survey)
     leader.loop.move(SURVEY_S)
+    leader.let_store_write()  # or the objects that the writer thread creates would be counted too
     gc.collect(0)
     gc.disable()
     try:
