@@ -7,6 +7,7 @@ so that the caller can continue with another request.
 A message for a channel of another cluster group is appended to an outbox, from which it is forwarded (O796).
 """
 
+import shlex
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -144,6 +145,16 @@ def _closed_target(name: str) -> str:
     return f"the publishers of channel {format_value(name)} have moved to JetStream: publish to its stream instead"
 
 
+def _with_way_out(refusal: str, name: str) -> str:
+    """Add to the `refusal` of a replay to channel `name` how to proceed, if its publishers have moved."""
+    if responses.PUBLISHERS_MOVED not in refusal:
+        return refusal
+    return (
+        f"{refusal}. To replay, stop the new publishers, run `stan-admin jetstream move-publishers {shlex.quote(name)}"
+        " --back`, replay, and move the publishers again"
+    )
+
+
 def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish) -> str:
     """Describe the disk space that a copy lacks, or return "". Its messages are assumed to have the average size."""
     source, limits = port.admin.channel(request.channel), port.configured_limits(request.target)
@@ -164,9 +175,10 @@ def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish
 def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
     async def run() -> None:
         if port.refuses_publishes(request.target):
-            done(responses.PUBLISHERS_MOVED)
+            refusal = responses.PUBLISHERS_MOVED
         else:
-            done(await port.destinations.unreachable_reason(request.target))
+            refusal = await port.destinations.unreachable_reason(request.target)
+        done(_with_way_out(refusal, request.target))
 
     _check_name(port, request.target)
     port.shell.start(run, f"Probing channel {format_value(request.target)}", retry_s=None)
@@ -335,6 +347,8 @@ class Republisher:
                 if self.is_replay and error.wire_text == responses.FULL_CHANNEL:
                     self._must_wait = True
                     self._full = str(error.value)
+                elif self.is_replay:
+                    self._reason = f"message {self._position}: {_with_way_out(error.wire_text, str(error.value))}"
                 else:
                     self._reason = f"message {self._position}: {error.wire_text}"
                 break

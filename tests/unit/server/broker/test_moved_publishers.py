@@ -122,8 +122,10 @@ def test_copy_and_replay_are_refused_as_are_their_dry_runs() -> None:
         text = refusal(leader, "change.messages.copy", channel="dead", target="jobs")
         assert text == 'the publishers of channel "jobs" have moved to JetStream: publish to its stream instead'
         assert ask(leader, "read.messages.copy", channel="dead", target="jobs") == text
-        assert ask(leader, "read.dead_letters.target", channel="dead", target="jobs") == PUBLISHERS_MOVED
-        assert ask(leader, "change.dead_letters.replay", channel="dead")["stopped"] == f"message 1: {PUBLISHERS_MOVED}"
+        text = ask(leader, "read.dead_letters.target", channel="dead", target="jobs")
+        assert text.startswith(PUBLISHERS_MOVED)
+        assert "`stan-admin jetstream move-publishers jobs --back`" in text
+        assert ask(leader, "change.dead_letters.replay", channel="dead")["stopped"] == f"message 1: {text}"
         assert (leader.channel("jobs").last_seq, leader.channel("dead").count) == (1, 1)
 
 
