@@ -193,7 +193,7 @@ def delivery_settings(
         max_deliver = -1
         notes.append(
             "JetStream has no dead letters, so the consumer redelivers a failing message without limit instead of"
-            f" copying it to {quote(limits.dead_letters)}, and that message counts against max_ack_pending. Let the"
+            " making it a dead letter, and that message counts against max_ack_pending. Let the"
             " application store and terminate such messages, or drop them with `nats consumer edit --max-deliver`"
         )
     elif is_prepared and max_deliver == 1:

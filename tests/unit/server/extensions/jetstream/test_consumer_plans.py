@@ -167,6 +167,10 @@ def test_consumer_never_gives_up_a_message_that_would_have_become_a_dead_letter(
     assert (settings["max_deliver"], settings["backoff"]) == (-1, [5 * S, 60 * S])
     assert "no dead letters" in note
 
+    # A move of many channels prints equal notes only once.
+    other = EffectiveLimits(0, 0, 0, 0, 0, 1, "dead.other", (60 * S,))
+    assert delivery_settings(one, other, None, is_prepared=True)[1] == [note]
+
 
 @pytest.mark.spec("O743")
 def test_queue_group_without_recorded_settings_gets_defaults_and_a_note():
