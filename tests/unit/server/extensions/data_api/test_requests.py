@@ -185,3 +185,10 @@ def test_polls_and_scrubs_are_answered_while_the_log_stalls(leader, kind, fields
     leader.log.is_applying_at_once = False
     send(leader, kind.verb, **fields)
     assert [list(answer) for answer in answers(leader)] == [["result"]]
+
+
+@pytest.mark.parametrize(("name", "hint"), [("a-b", 'did you mean "a.b"?'), ("a.b,c", "does not separate channels")])
+def test_stream_name_or_list_in_place_of_a_channel_gets_a_hint(name, hint):
+    with leading(allow_data_requests=True) as leader:
+        leader.client().publish("a.b")
+        assert refusal(leader, "read.channels", channel=name).endswith(hint)
