@@ -1,5 +1,6 @@
 """Formats the effective configuration for `-t`, as JSON or as tables. The output never contains secrets."""
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from io import StringIO
 from pathlib import Path
@@ -116,19 +117,33 @@ def text(config: Document) -> str:
 
 
 def _mirror_targets(jetstream: JetStreamOptions) -> Iterator[Document]:
-    """Yield the subject and preferred stream name of each mirrored channel or pattern. A pattern has no one stream."""
+    """Yield the subject and preferred stream name of each mirrored channel or pattern. A pattern has no one stream.
+
+    If channels prefer the same name, the first to be mirrored gets it, so each also has its `stream_if_taken`.
+    """
     chosen = jetstream.stream_names()
     sources = jetstream.sources()
-    for channel in dict.fromkeys((*jetstream.mirror, *chosen)):
-        if channel not in sources:
-            stream = chosen.get(channel, candidates(channel)[0]) if is_literal(channel) else None
-            yield {"channel": channel, "subject": jetstream.prefix + channel, "stream": stream}
+    channels = [channel for channel in dict.fromkeys((*jetstream.mirror, *chosen)) if channel not in sources]
+    streams = {channel: chosen.get(channel, candidates(channel)[0]) for channel in filter(is_literal, channels)}
+    claims = Counter(streams.values())
+    for channel in channels:
+        stream = streams.get(channel)
+        target = {"channel": channel, "subject": jetstream.prefix + channel, "stream": stream}
+        if stream and claims[stream] > 1 and channel not in chosen:
+            target["stream_if_taken"] = candidates(channel)[-1]
+        yield target
+
+
+def _stream_cell(target: Document) -> str:
+    if "stream_if_taken" in target:
+        return f"{target['stream']}, or {target['stream_if_taken']} if that is taken"
+    return str(target["stream"] or "(named after each channel)")
 
 
 def _mirror_table(targets: list[Document]) -> Iterator[Columns]:
     """Yield the table of the mirrors, if there are any."""
     if targets:
-        rows = [(one["channel"], one["subject"], one["stream"] or "(named after each channel)") for one in targets]
+        rows = [(one["channel"], one["subject"], _stream_cell(one)) for one in targets]
         yield Columns((Column("mirrored channels"), Column("subject"), Column("stream")), rows)
 
 

@@ -202,3 +202,10 @@ def test_each_mirror_is_shown_with_its_subject_and_stream(tmp_path: Path) -> Non
     ]
     assert "publishes to channels with a source refused" in " ".join(settings.split())
     assert "publishes" not in text(document(options("")))
+
+
+def test_channels_that_prefer_the_same_stream_name_show_the_other_one_too(tmp_path: Path) -> None:
+    file = tmp_path / "stan.conf"
+    file.write_text('streaming { store: file, dir: data, jetstream { mirror: ["a.b", "a-b", "c"] } }')
+    shown = text(document(options("", file)))
+    assert (shown.count("a-b, or a-b-"), shown.count("if that is taken")) == (2, 2)
