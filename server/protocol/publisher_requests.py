@@ -17,7 +17,7 @@ class PublishersMove(Reply):
     owed: int = 0
     """The number of the channel's messages that have yet to be appended to the stream."""
     unread: int = 0
-    """The number of the stream's messages that have yet to be copied to the channel."""
+    """The number of the stream's messages that have yet to be copied to the channel, or that `force` has left."""
     lost: int = 0
     """`BridgeStatus.lost`. It is stored, so a new leader reports it too."""
     trouble: str = ""

@@ -79,6 +79,16 @@ async def cross(scene):
     await switch(scene)
 
 
+async def consume(scene, count):
+    """Acknowledge the next messages of the consumer `d`."""
+    inbox, arrived = scene.nats.new_inbox(), asyncio.Queue()
+    scene.nats.subscribe(inbox, arrived.put_nowait)
+    scene.nats.publish(f"$JS.API.CONSUMER.MSG.NEXT.{scene.stream}.d", b"%d" % count, reply=inbox)
+    for _ in range(count):
+        message = await asyncio.wait_for(arrived.get(), DEADLINE_S)
+        await scene.nats.request(message.reply, b"+ACK", timeout_s=DEADLINE_S)
+
+
 @pytest.mark.spec("O1342")
 async def test_consumer_starts_before_the_crossing(scene):
     await cross(scene)
@@ -99,13 +109,23 @@ async def test_rollback_counts_nothing_inside_the_crossing(scene):
     await cross(scene)
 
     # The consumer processes 3 to 5, the early message, and the copy of the channel's 6. It has not seen 7.
-    inbox, arrived = scene.nats.new_inbox(), asyncio.Queue()
-    scene.nats.subscribe(inbox, arrived.put_nowait)
-    scene.nats.publish(f"$JS.API.CONSUMER.MSG.NEXT.{scene.stream}.d", b"5", reply=inbox)
-    for _ in range(5):
-        message = await asyncio.wait_for(arrived.get(), DEADLINE_S)
-        await scene.nats.request(message.reply, b"+ACK", timeout_s=DEADLINE_S)
+    await consume(scene, 5)
     assert (await scene.moved("d", "--back"))["reset_to"] == 6
+
+
+@pytest.mark.spec("O1389")
+async def test_second_crossing_does_not_hide_the_first(scene):
+    await scene.use("d", 5, (1, 2))
+    await scene.moved("d")
+    await cross(scene)
+    await scene.use("inside", 9, range(1, 9))  # it needs the early message, which the stream has as 6
+    await consume(scene, 5)
+    assert (await admin(scene, "move-publishers", scene.channel, "--back", "--yes")).status == 0
+    await cross(scene)
+
+    start = (await scene.moved("inside", "--accept-loss"))["next"]
+    reset_to = (await scene.moved("d", "--back")).get("reset_to", 0)
+    assert (start <= 6, reset_to <= 7) == (True, True), (start, reset_to)
 
 
 @pytest.mark.spec("O1342")

@@ -14,6 +14,7 @@ from server.protocol import stan_pb2 as pb
 from tests.support.clients.jetstream import Application, configure, jetstream_in
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import Terminal
+from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 
@@ -25,13 +26,14 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
 
     def group(name: str, channels: str) -> ServerProcess:
         streaming = f"partitioning: true, store_limits {{ max_bytes: 1MB, channels {{ {channels} }} }}"
-        mirror = 'mirror: ["*.eu", "*.us", "*.dead"]'
+        mirror = 'mirror: ["*.eu", "*.us", "*.dead", "full"]'
         options = configure(directory / f"{name}.conf", [], streaming=streaming, jetstream=mirror)
         options += ("-clustered", "-cluster_bootstrap", "-cluster_node_id", name, "-cluster_group", name)
         return ServerProcess(nats_url=nats.url, options=(*options, "-cluster_log_path", f"{directory}/{name}"))
 
     in_eu = '"*.eu" {}, "*.plain" {}, "*.dead" {}, "shop.eu" { max_deliveries: 3, dead_letters: "shop.dead" }'
-    with jetstream_in(directory) as nats, group("eu", in_eu), group("us", '"*.us" {}'):
+    in_us = '"*.us" {}, full { max_msgs: 2, refuse_when_full: true }'
+    with jetstream_in(directory) as nats, group("eu", in_eu), group("us", in_us):
         yield Application(nats.url)
 
 
@@ -110,6 +112,21 @@ def test_verify_reports_each_channel(app: Application) -> None:
     app.api("STREAM.MSG.DELETE.logs-eu", seq=2)
     expected = ["logs.eu different", "logs.plain refused", "logs.us equal"]
     assert results(app, "verify logs.* logs.plain", 1) == expected
+
+
+@pytest.mark.spec("O1363")
+def test_publishers_move_only_after_an_outbox_is_forwarded(app: Application) -> None:
+    command = ("jetstream", "move-publishers", "full", "--yes")
+    assert app.publish("full", "x") == ""
+    fill(app, ["copied.plain"])
+    app.admin("messages", "copy", "copied.plain", "full")  # the target has room for only one of the two
+    done = app.admin(*command)
+    assert (done.status, "_STAN.outbox.eu.full" in done.out + done.err) == (1, True), done
+
+    assert app.admin("channels", "purge", "full", "--yes").status == 0
+    app.settled("full", 3)
+    wait_until(lambda: app.admin(*command, "--dry-run").status == 0, "an empty outbox", timeout_s=60)
+    assert app.admin(*command).status == 0
 
 
 @pytest.mark.spec("O1360")

@@ -4,52 +4,18 @@ import asyncio
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.support.clients.jetstream import Application, configure, jetstream_in, payloads, trouble
+from tests.support.clients.publisher_moves import MOVED, block, mirror, move, refusal, run, update
 from tests.support.clients.raw_client import RawClient
-from tests.support.commands.admin_process import Done
 from tests.support.monitoring.pages import wait_page
 from tests.support.network.nats_process import NatsProcess
 from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 from tests.support.servers.work_queues import wait_stored
-
-MOVED = "stan: publish refused, the channel's publishers have moved to JetStream"
-
-
-def run(app: Application, *words: str) -> Done:
-    return app.admin("jetstream", "move-publishers", *words, "--yes")
-
-
-def move(app: Application, *words: str) -> None:
-    done = run(app, *words)
-    assert done.status == 0, done
-
-
-def refusal(app: Application, *words: str) -> str:
-    done = run(app, *words)
-    assert done.status == 1, done
-    return done.out + done.err
-
-
-def mirror(app: Application, channel: str) -> None:
-    assert app.publish(channel, "1", "2") == ""
-    app.settled(channel, 2)
-
-
-def block(app: Application, channel: str, *backlog: str) -> None:
-    """Let an early publisher write `x` to the stream of a mirror that has caught up, and then publish `backlog`."""
-    app.write(channel, "x")
-    trouble(app, channel, "another publisher")
-    assert app.publish(channel, *backlog) == ""
-
-
-def update(app: Application, stream: str, **changes: Any) -> None:
-    app.api(f"STREAM.UPDATE.{stream}", **app.api(f"STREAM.INFO.{stream}")["config"] | changes)
 
 
 @pytest.fixture(scope="module")

@@ -6,6 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from server.config.channel_limits import EffectiveLimits
+from server.extensions.jetstream.binding import Binding
+from server.extensions.jetstream.crossing import begun
 from server.extensions.jetstream.crossing_room import (
     STEP_MAX,
     Capacity,
@@ -13,6 +15,7 @@ from server.extensions.jetstream.crossing_room import (
     capacity_of,
     limit_refusal,
     next_step,
+    ranges_refusal,
     shortage,
 )
 from store.entries.operations import Limits
@@ -90,3 +93,18 @@ def test_accepted_loss_does_not_waive_the_disk_space(owed, task):
     port = SimpleNamespace(disk=disk, limits_of=lambda _: limits(50))
     assert shortage(port, CHANNEL, stream(), owed=owed, unread=1, accept_loss=True).startswith(task)
     assert ("--accept-loss" in shortage(port, CHANNEL, stream(), owed=owed, unread=1)) == bool(owed)
+
+
+@pytest.mark.spec("O1385")
+def test_refusal_uses_the_measured_size_of_the_exchanged_messages():
+    assert limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1) == ""
+    assert "stream keeps only about 2" in limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1, mean=1000)
+    assert "channel keeps only about 3" in limit_refusal(CHANNEL, limits(max_bytes=3000), stream(), 3, 1, mean=1000)
+
+
+@pytest.mark.spec("O1387")
+@pytest.mark.parametrize("count", [0, 31, 32, 100])
+def test_switch_is_refused_if_the_record_would_omit_displaced_messages(count):
+    owed = (*((2 * seq, 2 * seq) for seq in range(1, count + 1)), (1000, 1001))
+    is_omitted = begun(Binding("foo", reversed_at=1000), owed, 2).owed != owed
+    assert ("--accept-loss" in ranges_refusal(count)) == is_omitted
