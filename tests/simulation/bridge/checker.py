@@ -21,6 +21,7 @@ The checker excuses only the cases of which the server has no evidence:
   have removed it.
 - A source appends a message whose earlier copy was not recorded, and was then removed by the stream's limits.
 - JetStream loses confirmed messages after their channel was deleted, or after the check that permitted the deletion.
+- A follower has applied a message, and the leader, which has not acknowledged it, still waits for its disk.
 - JetStream loses messages that applications published to the stream.
 - An application's message takes the sequence of one that JetStream has lost, and the stream's limits remove it before
   the source reads it.
@@ -121,6 +122,8 @@ class Checker:
         self._excused: set[bytes] = set()
         self._forgotten: set[int] = set()
         """The stream sequences that were written between a backup and its restore."""
+        self._leaders: dict[bytes, Process | None] = {}
+        """The leader at the time when each payload was first applied."""
         self._edits: int | None = None
         """The number of the model's edits when a source was first seen to work."""
 
@@ -168,6 +171,7 @@ class Checker:
                     line.messages.append(Message(one.data, one.sequence, self._time.now, one.data in self.ledger.sent))
                     self._world.note(f"committed {line.messages[-1]}")
                     self.ledger.sent.setdefault(one.data, "client")
+                    self._leaders[one.data] = process.group.leader()
         if not line.is_linked and (current := line.current()):
             since_ns = EPOCH_NS + self._restored_at * 1e9
             mirrored = {one.packet.data for one in self.stream.history if one.time_ns > since_ns}
@@ -227,6 +231,13 @@ class Checker:
             if earlier and one.packet.data not in copied and one.seq <= stream.last_seq - len(stream.messages):
                 self._excused |= {one.packet.data, *earlier}
 
+    def unapplied(self, leader: Process | None) -> set[bytes]:
+        """Return the payloads that were committed under `leader`, but that only its followers have applied."""
+        if leader is None or (channel := leader.store.state.channels.get(NAME)) is None:
+            return set()
+        later = (one.data for one in self.timeline.current() if one.seq > channel.last_seq)
+        return {data for data in later if self._leaders[data] is leader}
+
     # ---- checks
 
     def check(self) -> None:
@@ -247,8 +258,11 @@ class Checker:
         elif any(one.is_copy for one in self.timeline.current()):
             self._source_works()
 
-    def check_status(self, row: BridgeStatus, time: float) -> None:
-        """Check that an error-free status row, requested at `time`, reports every earlier missing message."""
+    def check_status(self, row: BridgeStatus, time: float, unapplied: set[bytes]) -> None:
+        """Check that an error-free status row, requested at `time`, reports every earlier missing message.
+
+        `unapplied` are the payloads that the leader had yet to apply at that time.
+        """
         line, is_mirror = self.timeline, row.direction == "to"
         if not is_mirror:
             self._source_works()
@@ -257,7 +271,7 @@ class Checker:
         lost_to, lost_from = map(_numbers, ranges if is_mirror else ranges[::-1])
         copied = {one.data for one in line.messages} | self._excused
         uncopied = [one for one in self._published(time) if one.packet.data not in copied]
-        absent = self._absent([one for one in line.messages if one.time < time], time)
+        absent = self._absent([one for one in line.messages if one.time < time and one.data not in unapplied], time)
         if is_mirror:  # one loss stands for a displaced message and for the one that took its sequence
             taken = {one.seq + row.offset for one in absent if self._has_latest_offset(one)}
             uncopied = [one for one in uncopied if one.seq not in taken]

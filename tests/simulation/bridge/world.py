@@ -151,6 +151,10 @@ class World(Simulation):
         for group in [one for one in self.groups if one is not self.owner]:
             self._command("change.channels.move", to=group.name)
 
+    def move_publishers(self) -> bool:
+        """Request that the publishers move to JetStream, and return whether that has finished."""
+        return bool((self._command("change.jetstream.publishers") or {}).get("is_done"))
+
     def _stop(self, groups: list[Group], seconds: float) -> None:
         """Kill all nodes of `groups`, and keep them down for a while."""
         for host in (hosts := [host for group in groups for host in group.hosts.values()]):
@@ -252,6 +256,7 @@ class World(Simulation):
     def status(self) -> BridgeStatus | None:
         """Request and check the status. Return the channel's row, or None if the status is incomplete."""
         time = self.time.now
+        unapplied = self.checker.unapplied(self.owner.leader())
         report = self._admin(lambda data: collect(data, [one.name for one in self.groups if one.name]))
         self.note(f"status: {report}")
         self.checker.check()
@@ -263,7 +268,7 @@ class World(Simulation):
         row = max(rows, key=lambda one: (one.trouble, one.lost, one.lag or 0), default=NO_ROW)
         if report.is_clean:
             self.counts["clean statuses"] += 1
-            self.checker.check_status(row, time)
+            self.checker.check_status(row, time, unapplied)
         return row
 
     def catch_up(self) -> None:
