@@ -42,6 +42,15 @@ def progress(
         ),
     ] = None,
     groups: Groups = "",
+    partitions: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            metavar="COUNT",
+            show_default=False,
+            help="Number of partitions that must respond. Required with partitioning without cluster groups.",
+        ),
+    ] = 0,
     as_json: AsJson = False,
 ) -> None:
     """Show what is left of the migration, and whether it is safe to finish.
@@ -56,8 +65,9 @@ def progress(
         if not is_pattern(pattern):
             fail(f"--leave cannot be {quote(pattern)}, allowed: {PATTERN_ALLOWED}", status=2)
 
+    group_names = groups.replace(",", " ").split()
     report = run_linked(
-        address, lambda data: collect(data, groups.replace(",", " ").split(), leave or (), commands_for(address))
+        address, lambda data: collect(data, group_names, partitions, leave or (), commands_for(address))
     )
     show(report.document(), as_json=as_json, render=lambda: render(report, is_all=is_all), wraps=False)
     for error in report.errors:
@@ -100,15 +110,39 @@ def commands_for(address: ClusterAddress) -> Commands:
     return Commands(server, cluster)
 
 
-async def collect(data: DataLink, groups: Collection[str], leave: Sequence[str], commands: Commands) -> MigrationReport:
-    """Check every server. `groups` are the cluster groups that the user expects, if any. Raises ServerError."""
-    servers, silent = await find_servers(data, groups)
-    if ungrouped := [server for server in servers if server.is_partitioned and not server.group]:
-        warn(
-            f"warning: this covers only the {counted(len(ungrouped), 'partition')} that answered."
-            " Without cluster groups, nothing shows whether there are others"
+def _partition_error(servers: Sequence[ServerInfo], expected: int) -> str:
+    """Return an error unless exactly `expected` partitions without a cluster group have responded (O1395).
+
+    Such partitions do not know of each other, so only the operator can tell whether one is down.
+    """
+    count = sum(server.is_partitioned and not server.group for server in servers)
+    if count == expected:
+        return ""
+    responded = f"{counted(count, 'partition')} without a cluster group responded"
+    if not expected:
+        return (
+            f"{responded}, and nothing shows whether there are others: pass their total number with --partitions."
+            " local:// reaches only one, so use a NATS URL, or check each with --partitions 1"
         )
+    if count > expected or not servers[0].is_partitioned:
+        return f"--partitions is {expected}, but {responded}: correct the option"
+    return (
+        f"--partitions is {expected}, but only {responded}: start the others with -allow_data_requests."
+        " local:// reaches only one, so use a NATS URL"
+    )
+
+
+async def collect(
+    data: DataLink, groups: Collection[str], partitions: int, leave: Sequence[str], commands: Commands
+) -> MigrationReport:
+    """Check every server. Raises ServerError.
+
+    `groups` are the cluster groups that the user expects, if any, and `partitions` is the number of other partitions.
+    """
+    servers, silent = await find_servers(data, groups)
     errors: list[str] = []
+    if mismatch := _partition_error(servers, partitions):
+        errors.append(mismatch)
 
     async def read(server: ServerInfo) -> Listing:
         try:

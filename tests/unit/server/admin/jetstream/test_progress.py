@@ -156,6 +156,22 @@ def test_every_cluster_group_must_answer(monkeypatch, names, silent, error):
         return [ServerInfo(name=name, group=name, **fields) for name in names], silent
 
     monkeypatch.setattr(progress, "find_servers", find_servers)
-    report = asyncio.run(progress.collect(EmptyServers(), [], [], Commands()))
+    report = asyncio.run(progress.collect(EmptyServers(), [], 0, [], Commands()))
+    assert report.is_finished == (not error)
+    assert error in "".join(report.errors)
+
+
+@pytest.mark.spec("O1395")
+@pytest.mark.parametrize(
+    ("expected", "error"),
+    [(0, "pass their total number with --partitions"), (1, "correct the option"), (2, ""), (3, "only 2 partitions")],
+)
+def test_every_partition_without_a_cluster_group_must_answer(monkeypatch, expected, error):
+    async def find_servers(*_arguments):
+        fields = {"is_partitioned": True, "group": "", "known_groups": [], "has_jetstream": False}
+        return [ServerInfo(name=name, **fields) for name in ("a", "b")], []
+
+    monkeypatch.setattr(progress, "find_servers", find_servers)
+    report = asyncio.run(progress.collect(EmptyServers(), [], expected, [], Commands()))
     assert report.is_finished == (not error)
     assert error in "".join(report.errors)
