@@ -75,6 +75,81 @@ def displaced_messages(world: World) -> None:
     _assert_exchanged(world)
 
 
+def _displace(world: World) -> None:
+    """Let an application take sequence 6 while 6 to 9 are in flight. Return before the mirror has read them back."""
+    world.publish(5)
+    world.site.crash()
+    world.publish(4)
+    _before(world, "Stan-Sequence: 6", lambda: world.publish_to_stream(1))
+    world.site.start()
+    world.until(lambda: world.checker.stream.last_seq == 9, "the mirror did not resume", 30.0)
+
+
+def _kill_leader(world: World) -> None:
+    """Kill the leader, and restart it once any other nodes have elected a new one."""
+    group = world.owner
+    group.leader().kill()
+    if len(group.hosts) > 1:
+        world.until(group.leader, "no leader was elected", 30.0)
+    for host in group.hosts.values():
+        group.restart(host)
+
+
+def _assert_switched(world: World) -> None:
+    """Move the publishers as soon as a leader accepts the request, and check the exchange."""
+    world.settle(lambda: "" if world.move_publishers() else "the publishers have not moved")
+    _assert_exchanged(world)
+
+
+@scenario()
+def unrecorded_displacement_before_a_source(world: World) -> None:
+    _displace(world)
+    world.restart(SOURCE)
+    _assert_exchanged(world)
+
+
+@scenario()
+def unrecorded_displacement_and_a_backlog_before_a_source(world: World) -> None:
+    """The source first lets the mirror finish."""
+    _displace(world)
+    world.publish(3, wait_s=0.1)
+    world.restart(SOURCE)
+    _assert_exchanged(world)
+
+
+@scenario()
+def unrecorded_displacement_before_a_block(world: World) -> None:
+    """The application continues, so a binary search for the last mirrored message would stop at the displaced one."""
+    _displace(world)
+    world.publish_to_stream(3)
+    world.publish(2, wait_s=0.1)
+    world.restart(SOURCE)
+    _assert_exchanged(world)
+
+
+@scenario()
+def unrecorded_displacement_before_a_restart(world: World) -> None:
+    _displace(world)
+    _kill_leader(world)
+    world.catch_up()
+    assert world.status().lost_sequences == ((6, 6),)
+    world.reverse()
+    _assert_exchanged(world)
+
+
+@scenario(node_counts=(3,))
+def unrecorded_displacement_before_a_failover(world: World) -> None:
+    _displace(world)
+    _kill_leader(world)
+    _assert_switched(world)
+
+
+@scenario()
+def unrecorded_displacement_before_a_switch(world: World) -> None:
+    _displace(world)
+    _assert_switched(world)
+
+
 @scenario()
 def backlog_as_large_as_the_limits(world: World) -> None:
     world.reload(max_msgs=50)

@@ -7,7 +7,7 @@ from server.admin.jetstream import status
 from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
-from server.extensions.jetstream import position_channel, source, streams
+from server.extensions.jetstream import mirror, position_channel, reversal, source, streams
 from server.extensions.jetstream.appending import StreamAppender
 from server.extensions.jetstream.backlog_comparison import Differences
 from server.extensions.jetstream.binding import Binding
@@ -124,6 +124,18 @@ DEFECTS |= {
         lambda: [(source, "displaced", _find_no_range)],
         "displaced_messages",
         ("unreported", "avoidable"),
+    ),
+    "trusted_predecessor": Defect(
+        "a new mirror does not read back what the former one had in flight",
+        lambda: [(mirror, "unrecorded_displaced", _find_no_range)],
+        "unrecorded_displacement_before_a_failover",
+        ("unreported",),
+    ),
+    "trusted_mirror": Defect(
+        "a source does not read back what the mirror had in flight",
+        lambda: [(reversal, "unrecorded_displaced", _find_no_range)],
+        "unrecorded_displacement_before_a_source",
+        ("unreported",),
     ),
     "unnoticed_loss_of_copies": Defect(
         "a source does not check that the stream still has the last appended copy",
