@@ -7,8 +7,11 @@ import pytest
 import pytest_asyncio
 
 from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.frames import Framer
 from server.nats.dial import Security
+from server.nats.lines import hpub_head
 from server.nats.link import Link
+from server.protocol import stan_pb2 as pb
 from tests.support.clients.durable_scene import DEADLINE_S, Scene
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
@@ -128,18 +131,31 @@ async def test_second_crossing_does_not_hide_the_first(scene):
     assert (start <= 6, reset_to <= 7) == (True, True), (start, reset_to)
 
 
-@pytest.mark.spec("O1342")
-async def test_displaced_message_must_be_exchanged_first(scene):
-    # One write makes one batch. JetStream refuses the mirror's first message of it, and accepts the others.
-    async with await RawClient.connect(scene.url, "publisher") as client:
-        subject = f"{client.subjects.pubPrefix}.{scene.channel}"
-        burst = [(subject, client.publish_message(scene.channel, b"payload").SerializeToString()) for _ in range(20)]
-        messages = [(scene.channel, b"early"), *burst]
-        client.nats.write(
-            b"".join(b"PUB %b ack %d\r\n%b\r\n" % (to.encode(), len(data), data) for to, data in messages)
-        )
-        await scene.wait_for_stream(25)
+async def displace(scene):
+    """Give both sides 25 messages, of which the stream's 6 is an early publisher's.
+
+    A running mirror could notice that message before it sends 6 and 7. The test therefore lets it block, and then
+    writes 7 itself, as if that had been in flight from a former leader.
+    """
+    await publish_to_stream(scene, b"early")
+    assert (await admin(scene, "verify", scene.channel)).status == 1
+    await publish(scene, 20)
+
+    async with await RawClient.connect(scene.url, "reader") as client:
+        subscription = await client.subscribe(scene.channel, start=pb.First)
+        await subscription.wait_count(7, timeout_s=DEADLINE_S)
+        stored = subscription.received[6].SerializeToString()
         await client.close()
+    framer = Framer(hpub_head(scene.channel, "ack"), scene.stream.encode(), 0, MAX_BYTES)
+    assert scene.jetstream.link.write(framer.frames(7, [stored]))
+    await scene.wait_for_stream(7)
+    await admin(scene, "status")  # which ends the mirror's backoff
+    await scene.wait_for_stream(25)
+
+
+@pytest.mark.spec("O1342", "O1393")
+async def test_displaced_message_must_be_exchanged_first(scene):
+    await displace(scene)
     await scene.use("d", 25, range(1, 26))
     await scene.use("hasty", 25, range(1, 26))
 
