@@ -10,6 +10,7 @@ class MigratingChannel(Reply):
     id: int
     messages: int
     receives_dead_letters: bool = False
+    refuse_when_full: bool = False
     trouble: str = ""
     """Why the server cannot answer for the channel, or ""."""
 
@@ -27,6 +28,8 @@ class MigratingDurable(Reply):
     backlog: int
     """The number of stored messages that the durable itself has not acknowledged."""
     is_moved: bool
+    keeps_jobs: bool = False
+    """Whether the durable was moved with `--keep`."""
     stream: str = ""
     consumer: str = ""
     """The consumer in the durable's mark. For a durable that has not moved, one that exists nevertheless, or ""."""

@@ -34,6 +34,7 @@ class PlanPublishersMove(Request[PublishersMove]):
     back: Flag = False
     force: Flag = False
     accept_loss: Flag = False
+    accept_drops: Flag = False
 
 
 class MovePublishers(Request[PublishersMove]):
@@ -51,3 +52,5 @@ class MovePublishers(Request[PublishersMove]):
     """With `back`, whether to open the channel without checking the stream. JetStream need not be reachable then."""
     accept_loss: Flag = False
     """Whether to move although the channel or the stream has no room for the messages that it lacks."""
+    accept_drops: Flag = False
+    """Whether to move a `refuse_when_full` channel, although a full stream drops its oldest messages."""

@@ -107,7 +107,11 @@ def describe_position(position: ConsumerPosition) -> str:
     if position.repeated is not None:
         text += f": this repeats {counted(position.repeated, 'message')} that the consumer may have processed"
     elif position.consumer:
-        text += ": the consumer's position is unknown, so everything that it has processed from there on is repeated"
+        reason = f" ({position.problem})" if position.problem else ""
+        text += (
+            f": the consumer's position is unknown{reason}, so everything that it has processed from there on is"
+            " repeated"
+        )
 
     if position.may_lose:
         text += (

@@ -282,7 +282,10 @@ def describe_consumer(result: ConsumerInfo, plan: ConsumerPlan) -> str:
 def _given_up(result: ConsumerInfo) -> str:
     if not result.given_up:
         return ""
-    return f". This gives up {counted(result.given_up, 'message')} that the consumer will not receive"
+    text = f". This gives up at most {counted(result.given_up, 'message')}"
+    if result.existed:
+        return f"{text}, which is an upper bound: it includes any that the consumer has already received"
+    return f"{text} that the consumer may never receive"
 
 
 def _destination(plan: ConsumerPlan) -> str:

@@ -141,7 +141,7 @@ def move_many(
 
     effect = f"This moves {_count([found for found, _ in planned])} to JetStream consumers"
     if given_up := sum(plan.given_up for plan in plans):
-        effect += f", and gives up {counted(given_up, 'message')} that they will not receive"
+        effect += f", and gives up at most {counted(given_up, 'message')} that they may never receive"
     if planned:
         uses_new_level = any(plan.uses_new_level for plan in plans)
         confirm_with_level(effect, uses_new_level=uses_new_level, yes=yes or dry_run)

@@ -279,7 +279,7 @@ async def test_force_returns_without_the_consumer_and_says_what_may_be_lost(scen
     await scene.api("CONSUMER.DELETE", "d")
     assert "--force" in await scene.refusal("d", "--back")
     done = await scene.move("d", "--back", "--force", "--yes")
-    assert "the consumer's position is unknown" in done.out, done
+    assert "position is unknown (the channel's stream has no consumer" in done.out, done
     assert "has removed 3 earlier messages" in done.out
     assert await resumes_at(scene) == 6
 
@@ -309,7 +309,7 @@ async def test_output_says_what_happens_to_the_consumer(scene):
     assert "pass --yes" in (await scene.move("d", "--replace", "--keep")).err
     await scene.api("STREAM.MSG.DELETE", seq=5)
     assert "--accept-loss" in await scene.refusal("d", "--replace", "--dry-run")
-    assert "gives up 1 message" in (await scene.move("d", "--replace", "--accept-loss", "--yes")).out
+    assert "gives up at most 1 message" in (await scene.move("d", "--replace", "--accept-loss", "--yes")).out
     assert await scene.drain("d") == [4, 6, 7, 8, 9, 10]
 
 

@@ -20,8 +20,8 @@ from tests.support.commands.admin_process import in_process
 
 pytestmark = pytest.mark.spec("O1363")
 
-FORWARD = MoveOptions(back=False, force=False, accept_loss=False)
-BACK = MoveOptions(back=True, force=True, accept_loss=False)
+FORWARD = MoveOptions(back=False, force=False, accept_loss=False, accept_drops=False)
+BACK = MoveOptions(back=True, force=True, accept_loss=False, accept_drops=False)
 MINUTE_NS = 60 * 10**9
 
 

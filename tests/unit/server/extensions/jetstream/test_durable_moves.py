@@ -12,6 +12,7 @@ from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream import backlog_comparison, stream_view
 from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.commands import POLL_S, handlers
+from server.extensions.jetstream.consumers import CONSUMER_NOT_FOUND
 from server.extensions.jetstream.moved_consumers import WATCH_INTERVAL_S, MovedConsumers
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.port import Extension
@@ -45,6 +46,7 @@ class Bridge:
         self.consumers: dict[str, dict[str, Any]] = {}
         self.is_down = False
         self.read_s = 0.0
+        self.list_s = 0.0
 
     def bridge_status(self) -> BridgeStatus:
         progress = {"last_sequence": 105, "lag": 0, "trouble": self.trouble, "lost_sequences": self.lost}
@@ -67,7 +69,12 @@ class Bridge:
             self.consumers[name]["num_pending"] = 4
         elif verb.startswith("CONSUMER.DELETE."):
             del self.consumers[name]
+        elif verb.startswith("CONSUMER.INFO."):
+            if name not in self.consumers:
+                raise JetStreamError("consumer not found", CONSUMER_NOT_FOUND)
+            return self.consumers[name]
         elif verb.startswith("CONSUMER.LIST."):
+            await asyncio.sleep(self.list_s)
             return {"consumers": list(self.consumers.values()), "limit": 256, "total": len(self.consumers)}
         first = min(self.stored, default=106)
         state = {"first_seq": first, "last_seq": 105, "messages": len(self.stored), "last_ts": TIME}
@@ -418,14 +425,36 @@ def test_consumer_that_cannot_be_checked_or_reached_is_not_reported_as_fine(lead
     assert 'stream is now "other"' in move(leader)["error"]
 
 
-@pytest.mark.spec("O1289")
-def test_repeated_move_cannot_undo_keep(leader: Leader) -> None:
+@pytest.mark.spec("O1401")
+def test_only_accept_drops_undoes_keep(leader: Leader) -> None:
     move(leader, keep=True)
-    assert "--back" in move(leader, accept_drops=True)["error"]
-    assert "result" in move(leader, keep=True, accept_drops=True)
+    move(leader)
+    move(leader, keep=True, accept_drops=True)
+    assert mark_of(leader).keeps_jobs
+    move(leader, accept_drops=True)
+    assert not mark_of(leader).keeps_jobs
+
+
+@pytest.mark.spec("O1401")
+def test_kept_jobs_that_the_stream_has_dropped_are_released_only_with_accept_loss(leader: Leader, bridge: Any) -> None:
+    move(leader, keep=True)
+    bridge.stored = {104, 105}
+    assert "has dropped up to 2 of the jobs" in move(leader, accept_drops=True)["error"]
+    assert mark_of(leader).keeps_jobs
+    assert move(leader, accept_drops=True, accept_loss=True)["result"]["given_up"] == 2
+    assert not mark_of(leader).keeps_jobs
 
 
 # ---- the rollback
+
+
+@pytest.mark.spec("O1403")
+def test_rollback_does_not_wait_for_other_consumers(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    bridge.consumers["d"]["ack_floor"]["stream_seq"] = 104
+    bridge.list_s = 4.0  # JetStream waits so long for a consumer whose only server is down
+    send(leader, PLAN_BACK, **DURABLE)
+    assert reply(leader)["result"]["repeated"] == 3
 
 
 @pytest.mark.spec("O749")
@@ -469,7 +498,7 @@ def test_rollback_leaves_the_position_alone_and_needs_no_jetstream(leader: Leade
     move(leader)
     bridge.consumers["d"]["ack_floor"]["stream_seq"] = 104
     bridge.is_down = is_down
-    hint = {} if is_down else {"repeated": 3, "reset_to": 5}
+    hint = {"problem": "JetStream is down"} if is_down else {"repeated": 3, "reset_to": 5}
     expected = MOVED | {"next": 2, "was_moved": True} | hint
     assert ask(leader, PLAN_BACK, **DURABLE) == expected
     assert "was used in the meantime" in refusal(leader, BACK, **DURABLE, offline_since_ns=1)
