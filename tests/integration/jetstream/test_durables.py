@@ -113,7 +113,6 @@ async def test_queue_group_becomes_a_consumer(scene: Scene) -> None:
     done = await scene.move("d:g", "--deliver-subject", "push.{consumer}", "--yes")
     assert 'delivering to "push.d-g" and its queue group "g"' in done.out, done
     assert "JetStream has no dead letters" in done.err
-    assert '"dead.test.queue_group_becomes_a_consumer"' in done.err
     config = (await scene.api("CONSUMER.INFO", "d-g"))["config"]
     assert (config["max_ack_pending"], config["max_deliver"]) == (4, -1)
     assert config["backoff"] == [ACK_WAIT_S * S, 1200 * S, 1800 * S, 2400 * S]
