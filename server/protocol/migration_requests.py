@@ -29,7 +29,7 @@ class MigratingDurable(Reply):
     """The number of stored messages that the durable itself has not acknowledged."""
     is_moved: bool
     keeps_jobs: bool = False
-    """Whether the durable was moved with `--keep`."""
+    """Whether the durable was moved with `--keep`, and its channel is a work queue, which therefore fills up."""
     stream: str = ""
     consumer: str = ""
     """The consumer in the durable's mark. For a durable that has not moved, one that exists nevertheless, or ""."""

@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
 import typer
@@ -12,7 +12,17 @@ from rich.text import Text
 
 from server.admin.access.connection import ClusterAddress, Groups, with_connection_options
 from server.admin.access.data_requests import DataLink, find_servers, run_linked
-from server.admin.jetstream.progress_rows import DONE, ERROR, NO_MAX_BYTES, Commands, Listing, Row, rows_of, with_left
+from server.admin.jetstream.progress_rows import (
+    DONE,
+    ERROR,
+    NO_MAX_BYTES,
+    Commands,
+    Listing,
+    Row,
+    rows_of,
+    with_accepted_losses,
+    with_left,
+)
 from server.admin.jetstream.status import check_servers, describe_server
 from server.admin.terminal.columns import ALARMING, Column, Columns, short
 from server.admin.terminal.output import AsJson, clean, counted, fail, show, warn
@@ -41,6 +51,9 @@ def progress(
             help="Channels that are left behind on purpose, with their durables. Repeat the option for several.",
         ),
     ] = None,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Only warn of the messages that mirrors and sources have lost.")
+    ] = False,
     groups: Groups = "",
     partitions: Annotated[
         int,
@@ -69,6 +82,8 @@ def progress(
     report = run_linked(
         address, lambda data: collect(data, group_names, partitions, leave or (), commands_for(address))
     )
+    if accept_loss:
+        report = replace(report, rows=with_accepted_losses(report.rows))
     show(report.document(), as_json=as_json, render=lambda: render(report, is_all=is_all), wraps=False)
     for error in report.errors:
         warn(error)
@@ -217,6 +232,9 @@ def _warnings(rows: Sequence[Row], *, is_all: bool) -> Iterator[str]:
 
 
 def _name(row: Row) -> str:
+    if not row.stream:
+        channel = f"channel {quote(row.channel)}"
+        return f"durable {quote(row.durable)} of {channel}" if row.durable else channel
     stream = f"stream {quote(row.stream)}"
     return f"consumer {quote(row.consumer)} of {stream}" if row.consumer else stream
 

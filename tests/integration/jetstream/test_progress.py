@@ -91,3 +91,30 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
 
             rows = asyncio.run(run_old_application(app, durable_name="billing"))
             assert (rows["billing"]["state"], rows["billing"]["consumer"]) == ("both", "billing")
+
+
+@pytest.mark.spec("O1406")
+def test_a_work_queue_moves_by_the_suggested_commands(tmp_path):
+    limits = "store_limits { max_bytes: 1MB, refuse_when_full: true }"
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["orders"]', streaming=limits)
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options):
+        app = Application(nats.url)
+        app.publish("orders", "1", "2")
+        app.settled("orders", 2)
+        follow(asyncio.run(run_old_application(app, durable_name="billing"))["billing"])
+        assert not progress(app)[1]["billing"]["warnings"]
+
+        # The old application returns, and the new one declares its consumer, which erases the consumer's origin.
+        app.api("CONSUMER.DELETE.orders.billing")
+        declared = {"durable_name": "billing", "ack_policy": "explicit"}
+        app.api("CONSUMER.CREATE.orders.billing", stream_name="orders", config=declared)
+        both = asyncio.run(run_old_application(app, durable_name="billing"))["billing"]
+        assert both["state"] == "both"
+        follow(both)
+
+        assert app.admin("jetstream", "move-durable", "orders", "billing", "--keep", "--yes").status == 0
+        _status, rows = progress(app)
+        (warning,) = rows["billing"]["warnings"]
+        follow({"next": warning.split("`")[1]})
+        follow(progress(app)[1]["orders"])
+        assert progress(app, "--accept-loss")[0] == 0

@@ -7,7 +7,7 @@ import pytest
 from server.admin.access.connection import ClusterAddress
 from server.admin.jetstream import progress
 from server.admin.jetstream.progress import OLD_LEADER, MigrationReport, commands_for
-from server.admin.jetstream.progress_rows import Commands, Listing, rows_of, with_left
+from server.admin.jetstream.progress_rows import Commands, Listing, rows_of, with_accepted_losses, with_left
 from server.errors import ServerError
 from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_requests import NamePage, ServerInfo
@@ -53,15 +53,15 @@ def rows(channels=(), durables=(), statuses=(), served=(), **clients):
         ({}, {"lost": 2}, ("mirrored", 0, SWITCH)),
         (DEAD, {}, ("done", 0, "")),
         (DEAD, {"lag": 1}, ("mirrored", 1, INSPECT)),
-        (DEAD, {"lost": 1}, ("lost", 0, INSPECT)),
-        (DEAD, {"trouble": "not checked"}, ("error", 0, INSPECT)),
+        (DEAD, {"lost": 1}, ("lost", 0, "")),
+        (DEAD, {"trouble": "not checked"}, ("error", 0, "")),
         ({}, {"phase": "closed", "lag": 2}, ("switching", 2, SWITCH)),
         ({}, SOURCE | {"phase": "source", "appending": 4}, ("switching", 4, SWITCH)),
         ({}, SOURCE | {"appending": 4}, ("switching", 4, INSPECT)),
         ({}, SOURCE | {"phase": "source", "lag": 7}, ("done", 7, "")),
-        ({}, SOURCE | {"lost": 1}, ("lost", 0, INSPECT)),
-        ({}, SOURCE | {"trouble": "down", "lag": None}, ("error", None, INSPECT)),
-        ({"trouble": "moving"}, SOURCE, ("error", 5, "stan-admin status")),
+        ({}, SOURCE | {"lost": 1}, ("lost", 0, "")),
+        ({}, SOURCE | {"trouble": "down", "lag": None}, ("error", None, "")),
+        ({"trouble": "moving"}, SOURCE, ("error", 5, "")),
         ({"name": "_STAN.outbox.eu.a"}, None, ("outbox", 5, "stan-admin status")),
     ],
 )
@@ -76,12 +76,13 @@ def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
     [
         ({}, ("not moved", 3, MOVE)),
         ({"client": "", "group": "g"}, ("not moved", 3, "stan-admin jetstream move-durable a d --group g")),
-        ({"stream": "A", "consumer": "d", "is_online": True}, ("both", 3, MOVE)),
+        ({"stream": "A", "consumer": "d", "is_online": True}, ("both", 3, f"{MOVE} --adopt")),
         (MOVED, ("done", 9, "")),
         (MOVED | {"problem_kind": "consumer_lost"}, ("done", 9, "")),
         (MOVED | {"problem_kind": "consumer_missing", "consumer_lag": None}, ("consumer missing", None, MOVE)),
-        (MOVED | {"problem_kind": "consumer_unchecked"}, ("error", 9, INSPECT)),
-        (MOVED | {"problem_kind": "consumer_skips"}, ("error", 9, "stan-admin status")),
+        (MOVED | {"problem_kind": "consumer_unchecked"}, ("error", 9, "")),
+        (MOVED | {"problem_kind": "consumer_skips"}, ("error", 9, MOVE)),
+        (MOVED | {"problem_kind": "consumer_cut_off"}, ("error", 9, "")),
         (MOVED | {"problem_kind": "of a later release"}, ("error", 9, "stan-admin status")),
     ],
 )
@@ -120,6 +121,46 @@ def test_leave_covers_durables_but_neither_clients_nor_outboxes_and_must_match()
     assert with_left(found, ["_STAN.outbox.>"])[0].state == "left"
     with pytest.raises(ServerError, match='--leave "b" matches no channel'):
         with_left(found, ["a", "b"])
+
+
+def lines_of(found):
+    return [str(part) for part in progress.render(MigrationReport(found, 0, []), is_all=False).renderables]
+
+
+@pytest.mark.spec("O1405")
+def test_accepting_a_loss_abandons_nothing_else():
+    statuses = [copy(**SOURCE, lost=66), copy(channel="b", lost=1)]
+    found = rows([channel(), channel(name="b")], [durable()], statuses)
+    assert ("--accept-loss" in found[0].note, "--leave" in found[0].note) == (True, False)
+
+    accepted = with_accepted_losses(found)
+    assert [row.state for row in accepted] == ["done", "not moved", "mirrored"]
+    assert 'warning: stream "A": 66 messages could not be copied' in lines_of(accepted)
+
+
+@pytest.mark.spec("O1405")
+def test_leave_names_the_backlog_that_it_abandons():
+    found = with_left(rows([channel()], [durable()], [copy(**SOURCE)]), ["a"])
+    assert 'warning: durable "d" of channel "a": --leave abandons its 3 unacknowledged messages' in lines_of(found)
+
+
+@pytest.mark.spec("O1406")
+def test_command_that_accepts_drops_says_so():
+    _, row = rows([channel(refuse_when_full=True)], [durable(is_online=True)], [copy()])
+    assert row.next == f"{MOVE} --accept-drops"
+    assert all(text in row.note for text in ("stop the old application", "drops its oldest jobs"))
+
+    _, row = rows([channel(refuse_when_full=True)], [durable(**MOVED, problem_kind="consumer_missing")], [copy()])
+    assert row.next == MOVE
+
+
+@pytest.mark.spec("O1406")
+def test_kept_jobs_and_dead_letters_are_warnings():
+    found = rows([channel(**DEAD)], [durable(**MOVED, keeps_jobs=True)], [copy()])
+    (letters,), (jobs,) = (row.warnings for row in found)
+    assert ("5 dead letters" in letters, "`stan-admin dead-letters replay a`" in letters) == (True, True)
+    assert f"`{MOVE} --accept-drops`" in jobs
+    assert not rows([channel(**DEAD, messages=0)], statuses=[copy()])[0].warnings
 
 
 def test_commands_are_quoted_and_name_the_cluster_without_credentials():
