@@ -140,6 +140,8 @@ def move_many(
             batch.note(note)
 
     effect = f"This moves {_count([found for found, _ in planned])} to JetStream consumers"
+    if adopted := sum(plan.existed and not plan.was_moved for plan in plans):
+        effect += f", keeps the position of {counted(adopted, 'existing consumer')}"
     if given_up := sum(plan.given_up for plan in plans):
         effect += f", and gives up at most {counted(given_up, 'message')} that they may never receive"
     if planned:

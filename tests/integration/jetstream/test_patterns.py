@@ -9,14 +9,22 @@ from pathlib import Path
 import pytest
 
 from server.admin.access import data_requests, retries
+from server.admin.access.connection import ClusterAddress
+from server.admin.access.data_requests import DataLink, run_linked
 from server.nats.link import Link
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_requests import ReadServer
 from tests.support.clients.jetstream import Application, configure, jetstream_in
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import Terminal
 from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
+
+
+async def know_each_other(data: DataLink) -> bool:
+    servers = await data.gather(ReadServer(), 0.1)
+    return [{server.group, *server.known_groups} for server in servers] == [{"eu", "us"}] * 2
 
 
 @pytest.fixture(scope="module")
@@ -34,6 +42,8 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
     in_eu = '"*.eu" {}, "*.plain" {}, "*.dead" {}, "shop.eu" { max_deliveries: 3, dead_letters: "shop.dead" }'
     in_us = '"*.us" {}, full { max_msgs: 2, refuse_when_full: true }'
     with jetstream_in(directory) as nats, group("eu", in_eu), group("us", in_us):
+        # Until the groups know of each other, a command overlooks one that misses its short round of discovery.
+        wait_until(lambda: run_linked(ClusterAddress(server=nats.url), know_each_other), "both groups", timeout_s=60)
         yield Application(nats.url)
 
 
@@ -166,3 +176,14 @@ def test_one_command_moves_the_publishers_of_all_groups_and_back(app: Applicatio
     expected = ["shop.dead already open", "shop.eu moved back", "shop.us moved back"]
     assert results(app, "move-publishers shop.* --back --yes") == expected
     assert app.publish("shop.us", "again") == ""
+
+
+@pytest.mark.spec("O1361")
+def test_pattern_adopts_the_consumers_that_a_rollback_has_left(app: Application) -> None:
+    fill(app, ["mail.eu", "mail.us"], [("one", "work")])
+    for stream in ("mail-eu", "mail-us"):
+        app.settled(stream.replace("-", "."), 2)
+        config = {"durable_name": "work", "ack_policy": "explicit"}
+        app.api(f"CONSUMER.CREATE.{stream}.work", stream_name=stream, config=config)
+    assert results(app, "move-durable mail.* --yes", 1) == ["mail.eu refused", "mail.us refused"]
+    assert results(app, "move-durable mail.* --adopt --yes") == ["mail.eu moved", "mail.us moved"]

@@ -19,7 +19,7 @@ from tests.support.commands.admin_process import in_process
         ("d --back --keep --accept-loss", "--back cannot be combined with --keep or --accept-loss"),
         ("d --force", "--force needs --back"),
         ("d --adopt --replace", "mutually exclusive"),
-        ("--all --replace", "--all cannot be combined with --adopt or --replace"),
+        ("--all --replace", "--all cannot be combined with --replace"),
     ],
 )
 def test_contradictory_options_are_refused(monkeypatch, words, error):
@@ -33,7 +33,7 @@ def test_contradictory_options_are_refused(monkeypatch, words, error):
     ("words", "error"),
     [
         ("d --consumer c", "a pattern cannot be combined with --consumer"),
-        ("d --adopt", "a pattern cannot be combined with --adopt or --replace"),
+        ("d --replace", "a pattern cannot be combined with --replace"),
         ("--client me", "--client and --group need DURABLE"),
         ("d --client me --group g", "mutually exclusive"),
         ("--deliver-subject push.{consumer}", "allowed: a subject with {consumer} and {channel} in it"),
