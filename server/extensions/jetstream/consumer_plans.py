@@ -14,7 +14,6 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream import names
-from server.protocol.data_requests import NEEDS_NEW_TOOL
 from server.protocol.names import is_inbox
 from store.machine.state import QueueGroup, Subscription
 
@@ -137,7 +136,7 @@ def _resolve_conflict(name: str, consumer: dict[str, Any], origin: DurableIdenti
     if action != "replace" and not is_finished(consumer):
         raise ServerError(
             f"consumer {quote(name)} was left unfinished by an interrupted move, and has delivered nothing: stop its"
-            f" application, and pass --replace {NEEDS_NEW_TOOL}"
+            f" application, and pass --replace"
         )
     if action is not None:
         return action
@@ -146,13 +145,13 @@ def _resolve_conflict(name: str, consumer: dict[str, Any], origin: DurableIdenti
     if is_foreign:
         raise ServerError(
             f"consumer {quote(name)} exists, but was created for another durable: pass --consumer with a new name,"
-            f" --adopt to continue from the consumer's position, or --replace to delete it {NEEDS_NEW_TOOL}"
+            f" --adopt to continue from the consumer's position, or --replace to delete it"
         )
     raise ServerError(
         f"consumer {quote(name)} exists, but does not match the durable's position: pass --adopt to continue from the"
         " consumer's position. That is recommended if an earlier move created it, because it may have messages that"
         " the channel has removed. Otherwise pass --replace to continue from the durable's position, or --consumer"
-        f" with a new name {NEEDS_NEW_TOOL}"
+        f" with a new name"
     )
 
 
