@@ -41,6 +41,8 @@ def cluster(monkeypatch):
     async def request(request):
         if request.verb == "read.server.names":
             return NamePage(names=cluster.outboxes if request.server == "us" else [], after=0)
+        if request.verb == "read.dead_letters.settings":
+            return SimpleNamespace(dead_letters="")
         if cluster.is_old:
             raise RefusedError("unknown request", ErrorCode.UNKNOWN_REQUEST)
         if request.verb.startswith("read."):
