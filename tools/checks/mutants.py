@@ -22,7 +22,7 @@ from cosmic_ray.ast import ast_nodes, get_ast
 from cosmic_ray.mutating import mutate_code
 from cosmic_ray.plugins import get_operator, operator_names
 from coverage import CoverageData
-from coverage_floors import QUICK_PYTEST, TESTS, measure
+from coverage_floors import INTERPRETED, QUICK_PYTEST, TESTS, measure
 from steps import scratch_directory
 
 USEFUL: Final = re.compile(
@@ -126,6 +126,7 @@ def main() -> None:
     if package is None or options.count < 1 or not (mutants := select(target, options.count, options.seed)):
         parser.error(f"no mutants in {target!r}: name a part of {', '.join(TESTS)}, and a count of at least 1")
     os.environ["PYTHONPATH"] = str(Path(__file__).parent)  # for the plugin
+    os.environ.update(INTERPRETED)  # a mutant of a compiled module would otherwise be detected as a stale build
     with scratch_directory(gigabytes=2) as scratch:
         copy = shutil.copytree(".", scratch / "copy", symlinks=True, ignore=shutil.ignore_patterns(".*"))
         with chdir(copy):

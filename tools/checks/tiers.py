@@ -69,7 +69,7 @@ PYTHON_LOOP: Final = (
     "tests/unit/server/broker/ingest/test_parser.py",
     "tests/unit/store/entries/test_block.py",
 )
-"""The tests that run again without the C modules. tests/fuzz/test_inner_loops.py compares the two loops directly."""
+"""The tests that run again without the C modules. tests/fuzz/test_inner_loops.py compares the two modes directly."""
 
 SIMULATION: Final = tuple(f"tests/simulation/test_{name}.py" for name in ("seeds", "scenarios", "settings"))
 """The longest tests that run entirely in virtual time."""
