@@ -117,7 +117,7 @@ def deploy(session: nox.Session) -> None:
 
 @nox.session(python=False)
 def sanitizers(session: nox.Session) -> None:
-    """Compare the C modules with their Python references, under AddressSanitizer and UBSan."""
+    """Fuzz the compiled inner loop under AddressSanitizer and UBSan."""
     session.run("tools/setup", "check")
     flags = "-O1 -g -UNDEBUG -fno-wrapv -fsanitize=address,undefined -fno-sanitize-recover=all"
     environment = {
@@ -190,6 +190,7 @@ def lowest(session: nox.Session) -> None:
     for bound in bounds:
         if "==" not in bound:
             session.error(f"pyproject.toml: {bound!r} needs a lower bound (>=) or an exact version (==)")
+    install_locked(session, "build")
     install(session, *bounds)
     smoke_test(session, "ignore")  # old libraries use deprecated APIs of their newer dependencies
 

@@ -1,4 +1,4 @@
-"""The conformance tests run against the implementation of the inner loop that the environment selects."""
+"""The conformance tests run against the compiled or the interpreted inner loop, as the environment selects."""
 
 import os
 
@@ -9,8 +9,8 @@ from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.mark.spec("O202")
-def test_startup_log_says_whether_the_hot_path_runs_in_c_or_python(server: ServerProcess) -> None:
-    """In continuous integration it must be C, unless STAN_PURE_PYTHON is set."""
+def test_startup_log_says_whether_the_inner_loop_is_compiled(server: ServerProcess) -> None:
+    """In continuous integration it must be compiled, unless STAN_PURE_PYTHON is set."""
     if IS_PYTHON_FORCED:
         assert "Inner loop: Python (STAN_PURE_PYTHON is set)" in server.log
     elif IS_COMPILED or os.environ.get("CI"):
