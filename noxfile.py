@@ -119,7 +119,8 @@ def deploy(session: nox.Session) -> None:
 def sanitizers(session: nox.Session) -> None:
     """Fuzz the compiled inner loop under AddressSanitizer and UBSan."""
     session.run("tools/setup", "check")
-    flags = "-O1 -g -UNDEBUG -fno-wrapv -fsanitize=address,undefined -fno-sanitize-recover=all"
+    # Optimising the instrumented code would triple the time of the build.
+    flags = "-O0 -g -UNDEBUG -fno-wrapv -fsanitize=address,undefined -fno-sanitize-recover=all"
     environment = {
         "LD_PRELOAD": session.run("gcc", "-print-file-name=libasan.so", silent=True).strip(),
         "PYTHONMALLOC": "malloc",  # Python's own allocator would hide the bounds of small objects
