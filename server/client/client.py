@@ -35,7 +35,7 @@ from server.protocol.subjects import Subjects
 
 from . import errors
 from .errors import ClientError
-from .publisher import ACK_TIMEOUT_NS, Acked, Publisher
+from .publisher import ACK_TIMEOUT_NS, Acked, Answered, Publisher
 from .subscription import ClientSubscription, OnMessages, SubscriptionOptions
 
 REQUEST_TIMEOUT_S: Final = 2.0
@@ -128,6 +128,7 @@ class StanClient:
         *,
         max_in_flight: int,
         on_acked: Acked | None = None,
+        on_answer: Answered | None = None,
         ack_timeout_ns: int = ACK_TIMEOUT_NS,
     ) -> Publisher:
         """Create a publisher for `channel`. Raises ClientError if the name is invalid."""
@@ -140,6 +141,7 @@ class StanClient:
             publish_prefix=self._subjects.pubPrefix,
             max_in_flight=max_in_flight,
             on_acked=on_acked,
+            on_answer=on_answer,
             ack_timeout_ns=ack_timeout_ns,
         )
         self._publishers.append(publisher)

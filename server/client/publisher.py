@@ -7,6 +7,7 @@ is encoded once per payload, and only the GUID is replaced for each message.
 import asyncio
 import secrets
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import repeat
 from typing import Final
 
@@ -32,11 +33,14 @@ _GUID_BYTES: Final = 22
 Acked = Callable[[int, list[int]], None]
 """A callback for PubAcks. It gets their arrival time and the messages' send times, in monotonic nanoseconds."""
 
+Answered = Callable[[str, str], None]
+"""A callback for each PubAck. It gets the GUID and the error, or "". An error then does not fail the publisher."""
+
 
 class Publisher:
     """Publishes to one channel, with at most `max_in_flight` unacknowledged. Created by `StanClient.publisher`."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         link: Link,
         *,
@@ -46,14 +50,18 @@ class Publisher:
         publish_prefix: str,
         max_in_flight: int,
         on_acked: Acked | None,
+        on_answer: Answered | None,
         ack_timeout_ns: int,
     ) -> None:
         assert max_in_flight >= 1
         self._ack_timeout_ns = ack_timeout_ns
         self._link = link
-        self._message = PubMsg(clientID=client_id, subject=channel, connID=connection_id)
+        self._new_message = partial(PubMsg, clientID=client_id, subject=channel, connID=connection_id)
         self._max_in_flight = max_in_flight
         self._on_acked = on_acked
+        self._on_answer = on_answer
+        self._on_withdrawn: Callable[[str], None] | None = None
+        """The callback of `stop_sending`, once that was called."""
         acks = f"_STAN.acks.{secrets.token_hex(11)}"
         self._line = pub_head(f"{publish_prefix}.{channel}", acks)
         self._sid = link.listen_to_reads(acks, self._received)
@@ -68,7 +76,7 @@ class Publisher:
         self._is_refused = False
         """Whether NATS rejected the most recent publishes with "no responders", because no server was listening."""
         self._unsent: list[bytes] = []
-        """The encoded publishes that wait for a reconnect or a retry. They are the newest unacknowledged ones."""
+        """The encoded publishes that are queued, or wait for a reconnect or a retry: the newest unacknowledged ones."""
         self._error: ClientError | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -102,25 +110,43 @@ class Publisher:
             self._schedule_timeout_check(self._ack_timeout_ns)
         return [guid.decode() for guid in guids]
 
-    async def publish(self, payload: bytes, reply: str) -> None:
-        """Publish one message with this `reply` field, and wait for its PubAck. No other may be unacknowledged.
+    def queue(self, payload: bytes, reply: str) -> str:
+        """Prepare a message with this `reply` field for the next `send_unsent`, and return its GUID.
 
-        Raises ClientError. The publisher can be used again if the error is the server's answer.
+        Raises ClientError, and queues nothing, if the publisher has failed or the message is too large.
         """
-        assert not self._unacked
-        self._message.reply = reply
-        self._encoded = None
-        self._error = None
-        self.send([payload])
-        await self.wait_acked()
+        assert len(self._unacked) < self._max_in_flight
+        if self._error is not None:
+            raise self._error
+        self._count += 1
+        guid = b"%b%010d" % (self._guid_prefix, self._count)
+        encoded = self._encode(guid, payload, reply)
+        frame = b"%b%d\r\n%b\r\n" % (self._line, len(encoded), encoded)
+        self._unacked[guid] = (monotonic_ns(), frame)
+        self._unsent.append(frame)
+        if self._timer is None:
+            self._schedule_timeout_check(self._ack_timeout_ns)
+        return guid.decode()
+
+    def stop_sending(self, on_withdrawn: Callable[[str], None]) -> None:
+        """Drop the publishes that no server has received, now and from now on, instead of sending them later.
+
+        `on_withdrawn` gets the GUID of each. The others are still awaited.
+        """
+        self._on_withdrawn = on_withdrawn
+        while self._unsent:
+            self._unsent.pop()
+            guid, _ = self._unacked.popitem()
+            on_withdrawn(guid.decode())
+        self._wake()
 
     async def wait_capacity(self) -> None:
         """Wait until at least one message may be sent. Raises ClientError if an earlier publish failed."""
-        await self._wait_in_flight(self._max_in_flight - 1)
+        await self.wait_in_flight(self._max_in_flight - 1)
 
     async def wait_acked(self) -> None:
         """Wait until every message is acknowledged. Raises ClientError if a publish failed."""
-        await self._wait_in_flight(0)
+        await self.wait_in_flight(0)
 
     def fail(self, error: ClientError) -> None:
         """Make all current and future waits for PubAcks or capacity raise `error`. Only the first error is kept."""
@@ -128,7 +154,7 @@ class Publisher:
         self._wake()
 
     def send_unsent(self) -> None:
-        """Send the publishes that were buffered during a disconnect or for a retry, if the connection to NATS is up."""
+        """Send the publishes that are queued, or kept for a reconnect or a retry, if the connection to NATS is up."""
         if self._unsent and self._link.write(self._unsent):
             self._unsent = []
 
@@ -141,7 +167,8 @@ class Publisher:
             if timer is not None:
                 timer.cancel()
 
-    async def _wait_in_flight(self, limit: int) -> None:
+    async def wait_in_flight(self, limit: int) -> None:
+        """Wait until at most `limit` messages are unacknowledged. Raises ClientError if a publish failed."""
         while self._error is None and len(self._unacked) > limit:
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
@@ -154,16 +181,19 @@ class Publisher:
         The caller can then send the same payload repeatedly by inserting a new GUID.
         """
         placeholder = b"\x00" * _GUID_BYTES
-        self._message.guid = placeholder.decode()
-        self._message.data = payload
-        encoded = self._message.SerializeToString()
+        encoded = self._encode(placeholder, payload, "")
+        head, _, tail = encoded.partition(placeholder)  # only the client ID and lengths precede the GUID
+        return b"%b%d\r\n%b" % (self._line, len(encoded), head), tail + b"\r\n"
+
+    def _encode(self, guid: bytes, payload: bytes, reply: str) -> bytes:
+        # A reused protobuf object would keep every payload that was ever assigned to it in its arena.
+        encoded = self._new_message(guid=guid.decode(), reply=reply, data=payload).SerializeToString()
         if len(encoded) > self._link.connection.max_payload:
             raise ClientError(
                 f"nats: maximum payload exceeded: {len(payload)} bytes,"
                 f" allowed: {self._link.connection.max_payload} including protocol overhead"
             )
-        head, _, tail = encoded.partition(placeholder)  # only the client ID and lengths precede the GUID
-        return b"%b%d\r\n%b" % (self._line, len(encoded), head), tail + b"\r\n"
+        return encoded
 
     def _received(self, received: Received) -> None:
         unacked = self._unacked
@@ -175,6 +205,8 @@ class Publisher:
                 self._refused(payload)
             else:
                 sent.append(message[0])
+                if self._on_answer is not None:
+                    self._on_answer(payload[2:].decode(), "")
         if sent:
             self._is_refused = False
             if self._on_acked is not None:
@@ -185,17 +217,24 @@ class Publisher:
             self._refusals = 0
             self._is_refused = True
             self._unsent = [frame for _, frame in unacked.values()]
-            self._retry = asyncio.get_running_loop().call_later(RETRY_S, self.send_unsent)
+            if self._on_withdrawn is None:
+                self._retry = asyncio.get_running_loop().call_later(RETRY_S, self.send_unsent)
+            else:
+                self.stop_sending(self._on_withdrawn)
         self._wake()
 
     def _refused(self, payload: bytes) -> None:
-        """Fail the publisher with the error in the PubAck `payload`, unless its message was already acknowledged."""
+        """Report the error in the PubAck `payload`, unless its message was already acknowledged."""
         try:
             answer = PubAck.FromString(payload)
         except DecodeError:
             return
-        if self._unacked.pop(answer.guid.encode(), None) is not None:
+        if self._unacked.pop(answer.guid.encode(), None) is None:
+            return
+        if self._on_answer is None:
             self.fail(ClientError(answer.error))
+        else:
+            self._on_answer(answer.guid, answer.error)
 
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():

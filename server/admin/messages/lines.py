@@ -22,7 +22,11 @@ OBJECT_MAX_LINES: Final = 10_000
 _DETECTION_BYTES: Final = 4
 """The number of bytes that `json.detect_encoding` needs. A pipe may deliver fewer at first."""
 
-_ALLOWED: Final = "messages as `messages ls --json` or `jq .` prints them (`jq .` converts any other layout)"
+_ALLOWED: Final = "messages as `messages ls --json` or `jq .` prints them"
+
+_OTHER_LAYOUT: Final = " (`jq .` converts any other layout)"
+
+_OTHER_FORMAT: Final = ". To publish each line as a payload, pass --lines"
 
 _STRING: Final = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
 
@@ -64,6 +68,7 @@ class MessageLines:
         self._number = 1
         self._is_in_list = False
         self._is_empty = True
+        self._had_message = False
         self._object: _IndentedObject | None = None
 
     def feed(self, chunk: bytes) -> Iterator[ListedMessage]:
@@ -73,7 +78,9 @@ class MessageLines:
             self._parts.append(piece)
             self._length += len(piece)
             if self._length > LINE_MAX_CHARS:
-                raise ServerError(f"line {self._number} exceeds {LINE_MAX_CHARS:,} characters, allowed: {_ALLOWED}")
+                raise ServerError(
+                    f"line {self._number} exceeds {LINE_MAX_CHARS:,} characters, allowed: {_ALLOWED}{_OTHER_LAYOUT}"
+                )
             if index < len(pieces) or (not chunk and self._length):
                 line = "".join(self._parts)
                 self._parts = []
@@ -110,7 +117,7 @@ class MessageLines:
                 if first == after.line:
                     self._check_resumed(fields)
                 else:
-                    yield _message(first, fields)
+                    yield self._convert(first, fields)
             return
         if number == after.line:
             self._check_resumed(_fields(line) or {})
@@ -121,13 +128,29 @@ class MessageLines:
         elif line and number > after.line:
             if (fields := _fields(line)) is None:
                 problem = "begins a list and has more after it" if line[0] == "[" else "is not a complete JSON object"
-                raise ServerError(f"line {number} {problem}: {format_value(line)}, allowed: {_ALLOWED}")
-            yield _message(number, fields)
+                allowed = _ALLOWED + _OTHER_LAYOUT if line[0] in "[{" else _ALLOWED
+                raise ServerError(f"line {number} {problem}: {format_value(line)}, allowed: {allowed}{self._hint()}")
+            yield self._convert(number, fields)
+
+    def _convert(self, number: int, fields: dict[str, object]) -> ListedMessage:
+        try:
+            message = _message(number, fields)
+        except ServerError as error:
+            if "data" in fields and fields.get("encoding") in ("text", "base64"):
+                raise
+            raise ServerError(f"{error}{self._hint()}") from None
+        self._had_message = True
+        return message
+
+    def _hint(self) -> str:
+        """Suggest --lines, unless the input has turned out to be a listing."""
+        return "" if self._had_message else _OTHER_FORMAT
 
     def _check_resumed(self, fields: dict[str, object]) -> None:
         after = self._after
         if after.sequence and _sequence(fields) != after.sequence:
             raise self._changed(f"line {after.line} does not have sequence {after.sequence}")
+        self._had_message = "encoding" in fields
 
     def _check_end(self) -> None:
         if self._object is not None:

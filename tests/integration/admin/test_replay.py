@@ -20,14 +20,15 @@ pytestmark = pytest.mark.asyncio
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with served(tmp_path_factory.mktemp("replay"), f"jobs {{ {BOUNDED}, max_msgs: 2 }}") as running:
+    queues = f"jobs {{ {BOUNDED}, max_msgs: 2 }}, small {{ {BOUNDED}, max_bytes: 1000 }}"
+    with served(tmp_path_factory.mktemp("replay"), queues) as running:
         yield running
 
 
 @contextmanager
-def publishing(server, channel, text):
+def publishing(server, channel, text, *options):
     """Run `messages publish` on a pipe that stays open after `text`."""
-    words = ("messages", "publish", channel, "--server", server.url)
+    words = ("messages", "publish", channel, "--server", server.url, *options)
     process = WarmProcess("server.admin", words, environment=environment(), stdin=subprocess.PIPE)
     with process.stdin, process.stdout:
         try:
@@ -54,6 +55,34 @@ async def test_copy_waits_for_a_full_queue_and_resumes_after_a_signal(server, tm
         words = ("messages", "publish", "jobs", str(path), "--resume-after", "3:2", "--server", server.url)
         assert (await asyncio.to_thread(stan_admin, *words)).out == 'published: 6 messages to channel "jobs"\n'
         assert [(one.data, one.reply) for one in await worker.take(8)] == messages
+
+
+@pytest.mark.spec("O1425", "O1426", "O1427")
+async def test_window_names_the_line_that_a_full_queue_refused_and_resumes_without_duplicates(server, tmp_path):
+    payloads = [b"a" * 600, b"b" * 600, b"c"]
+    (path := tmp_path / "lines.txt").write_bytes(b"\r\n".join(payloads) + b"\r\n")
+    words = ("messages", "publish", "small", str(path), "--lines", "--server", server.url)
+    stopped = await asyncio.to_thread(stan_admin, *words, "--in-flight", "10")
+    assert stopped.status == 1
+    assert "lines stored: 1,3\n" in stopped.err
+    assert stopped.err.endswith("repeat the command with --resume-after 1 --skip 3\n")
+
+    async with await RawClient.connect(server.url, "worker") as client:
+        worker = await client.subscribe("small", durable_name="d", start=pb.First)
+        resumed = await asyncio.to_thread(stan_admin, *words, "--resume-after", "1", "--skip", "3")
+        assert resumed.out == 'published: 1 message to channel "small"\n'
+        assert [one.data for one in await worker.take(3)] == [payloads[0], payloads[2], payloads[1]]
+
+
+@pytest.mark.spec("O1427")
+async def test_short_line_of_an_open_pipe_is_published_at_once(server):
+    async with await RawClient.connect(server.url, "slow-pipe") as client:
+        subscription = await client.subscribe("pipe")
+        with publishing(server, "pipe", "x", "--lines", "--in-flight", "100") as process:
+            assert (await subscription.next()).data == b"x"
+            process.send_signal(signal.SIGINT)
+            assert await asyncio.to_thread(process.wait, TIMEOUT_S) == 128 + signal.SIGINT
+            assert "lines stored: 1\n" in process.stdout.read()
 
 
 async def test_copy_can_be_interrupted_while_its_pipe_is_idle(server):

@@ -1,48 +1,20 @@
-"""Which publishes `messages publish` repeats, and what it reports after a failure."""
-
-from unittest.mock import AsyncMock
+"""The arguments and the dry run of `messages publish`."""
 
 import pytest
 
-from server.admin.messages.lines import ListedMessage, Place
-from server.admin.messages.publishing import OrderedPublisher
-from server.client.errors import ClientError
-from server.errors import ServerError
-from server.protocol import responses
+from server.admin.messages import publishing
 from tests.support.commands.admin_process import in_process
 
-MESSAGE = ListedMessage(Place(3, 8), b"x", "")
+LISTING = "".join(f'{{"sequence": {sequence}, "encoding": "text", "data": ""}}\n' for sequence in (5, 8, 11))
 
 
-@pytest.mark.spec("O997")
-@pytest.mark.asyncio
-@pytest.mark.parametrize(
-    ("error", "is_uncertain"),
-    [
-        (responses.LOW_DISK_SPACE, False),
-        (responses.INVALID_PUBLISH, False),
-        (responses.ACK_TIMEOUT, True),
-        (responses.NOT_LEADER, True),
-        (responses.OUTCOME_UNKNOWN, True),
-    ],
-)
-async def test_failed_publish_is_reported_and_not_repeated(error, is_uncertain):
-    copy = OrderedPublisher("foo", Place(2, 7))
-    with pytest.raises(ServerError, match=rf"line 3 \(sequence 8\): {error}"):
-        await copy.add(MESSAGE, AsyncMock(side_effect=[ClientError(error), None]))
-    assert copy.advice().endswith("--resume-after 2:7")
-    assert ("--resume-after 3:8" in copy.advice()) == is_uncertain
+@pytest.fixture
+def dry_run(tmp_path):
+    def run(text, *options):
+        (path := tmp_path / "input").write_text(text)
+        return in_process("messages", "publish", "foo", str(path), "--dry-run", *options)
 
-
-@pytest.mark.asyncio
-async def test_full_channel_and_gap_are_reported_once(capsys):
-    copy, full = OrderedPublisher("foo", Place(2, 5)), ClientError(responses.FULL_CHANNEL)
-    await copy.add(MESSAGE, AsyncMock(side_effect=[full, full, None]))
-    assert (copy.count, copy.confirmed, copy.uncertain) == (1, MESSAGE.place, None)
-    assert capsys.readouterr().err.splitlines() == [
-        "stan-admin: the input has gaps: line 3 (sequence 8) follows sequence 5",
-        'stan-admin: channel "foo" is full at line 3 (sequence 8): waiting for its consumers',
-    ]
+    return run
 
 
 def test_dry_run_counts_the_input_and_bad_arguments_are_explained(tmp_path):
@@ -53,3 +25,35 @@ def test_dry_run_counts_the_input_and_bad_arguments_are_explained(tmp_path):
     assert in_process(*command, "--json").document == {"published": 1, "dry_run": True}
     assert "pass the target's NATS URL" in in_process(*command, STAN_SERVER="local://").err
     assert "--resume-after cannot be '1:'" in in_process(*command, "--resume-after", "1:").err
+
+
+def test_gap_is_reported_once(dry_run):
+    assert dry_run(LISTING).err == "stan-admin: the input has gaps: line 2 (sequence 8) follows sequence 5\n"
+
+
+@pytest.mark.spec("O1426")
+def test_skipped_lines_must_fit_the_input(dry_run):
+    assert dry_run(LISTING, "--skip", "1,3:11", "--json").document["published"] == 1
+    assert dry_run(LISTING, "--skip", "1:5", "--resume-after", "2", "--json").document["published"] == 1
+    assert "line 3 does not have sequence 12" in dry_run(LISTING, "--skip", "2-3:12").err
+    assert "no message at line 4" in dry_run(LISTING, "--skip", "2-4").err
+    for value in ("3,1", "3-2", "0", "1-"):
+        assert f"--skip cannot be '{value}'" in dry_run(LISTING, "--skip", value).err
+
+
+@pytest.mark.spec("O1429")
+@pytest.mark.parametrize("line", ["first order", "[INFO] started", '{"id": 1}', '{"data": "x"}', "42"])
+def test_refusal_of_payloads_names_the_option_that_publishes_them(dry_run, line):
+    text = f"{line}\n\n{line}\n"
+    assert "pass --lines" in dry_run(text).err
+    assert dry_run(text, "--lines", "--json").document == {"published": 2, "empty_lines": 1, "dry_run": True}
+    assert "--lines" not in dry_run(LISTING + text).err
+    assert "--lines" not in dry_run(LISTING + text, "--resume-after", "3").err
+
+
+@pytest.mark.spec("O1429")
+def test_window_is_suggested_for_a_large_file(dry_run, monkeypatch):
+    monkeypatch.setattr(publishing, "LARGE_FILE_BYTES", 4)
+    assert "--in-flight 1000" in dry_run("a\nb\n", "--lines").err
+    assert not dry_run("a\n", "--lines").err
+    assert not dry_run("a\nb\n", "--lines", "--in-flight", "1").err
