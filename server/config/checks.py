@@ -13,6 +13,9 @@ from .units import is_utf8, quote
 SUBJECT_ALLOWED: Final = "a name without spaces, wildcards or empty tokens between dots"
 """The description of a name that is valid as part of a NATS subject, for error messages (B67)."""
 
+SECRET_MAX_BYTES: Final = 1024
+"""Maximum length of the cluster secret, in UTF-8 bytes."""
+
 _SUBJECT = re.compile(r"[^\s*>.\x00-\x20\x7f]+(?:\.[^\s*>.\x00-\x20\x7f]+)*")
 
 

@@ -19,7 +19,7 @@ from pydantic import SecretStr
 from server.errors import OptionError, os_reason
 
 from . import nats_section, streaming_section
-from .cluster import SECRET_MAX_BYTES
+from .checks import SECRET_MAX_BYTES
 from .grammar import ConfigBlock, ParsedFile, parse_file
 from .lexer import FilePosition
 from .nats_section import NatsSettings

@@ -2,12 +2,14 @@
 
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import click
 import pytest
 import typer
 
+from raft.consensus import admission
+from server.admin import cluster
 from server.admin.main import COMMANDS, SUMMARIES, app, canonical
 from tests.support.commands.admin_process import in_process
 
@@ -39,6 +41,9 @@ READING = {
 }
 """A new command counts as one that changes something until it is listed here."""
 
+OPENING_FILES = {"jetstream key", *(name for name, target in COMMANDS.items() if target.startswith("files."))}
+"""The commands that read journals, stores or keys themselves. All others only ask a server."""
+
 
 def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, set[str]]]:
     """Yield the name and the options of each command."""
@@ -65,6 +70,23 @@ def test_only_the_named_command_is_imported(words, unused):
     code = "import sys; from server.admin.main import app; app(standalone_mode=False); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code, *words, "--help"], capture_output=True, text=True, check=True)
     assert unused not in done.stdout.split()
+
+
+def imported_with(modules: Iterable[str]) -> set[str]:
+    """Return everything that a new interpreter has loaded after importing `modules`."""
+    code = f"import sys, {', '.join(modules)}; print(*sys.modules)"
+    return set(subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split())
+
+
+def test_commands_that_ask_a_server_import_neither_raft_nor_cryptography():
+    targets = [target for name, target in COMMANDS.items() if name not in OPENING_FILES]
+    modules = [f"server.admin.{target.partition(':')[0]}" for target in targets]
+    on_demand = ["server.config.files", "server.nats.link"]  # for STAN_SERVER_CONFIG and local://
+    assert imported_with([*modules, *on_demand]) & {"raft", "pysyncobj", "cryptography"} == set()
+
+
+def test_cluster_commands_know_the_errors_of_raft_without_importing_it():
+    assert (cluster.NOT_LEADER, cluster.LEADERSHIP_LOST) == (admission.NOT_LEADER, admission.LEADERSHIP_LOST)
 
 
 @pytest.mark.spec("O872")
