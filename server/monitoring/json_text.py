@@ -73,8 +73,12 @@ def rfc3339(time_ns: int, zone: tzinfo | None) -> str:
     """
     seconds, part_ns = divmod(time_ns, SECOND_NS)
     moment = datetime.fromtimestamp(seconds, tz=UTC).astimezone(zone)
-    fraction = f".{part_ns:09}".rstrip("0") if part_ns else ""
-    return f"{moment.replace(tzinfo=None).isoformat()}{fraction}{_offset(moment)}"
+    return f"{moment.replace(tzinfo=None).isoformat()}{second_fraction(part_ns)}{_offset(moment)}"
+
+
+def second_fraction(part_ns: int) -> str:
+    """Format the part of a timestamp that follows its whole seconds, such as `.25`. It is empty for 0."""
+    return f".{part_ns:09}".rstrip("0") if part_ns else ""
 
 
 def uptime(span_ns: int) -> str:

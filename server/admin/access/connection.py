@@ -274,7 +274,7 @@ def run_connected(address: ClusterAddress, work: Callable[[Link], Awaitable[Resu
             return await work(link)
 
     try:
-        return asyncio.run(run())
+        return run_in_new_loop(run())
     except (NatsUnavailableError, NoLeaderError) as error:
         text = str(error)
         if address.server == ClusterAddress().server and (options := local.server_options()):
@@ -282,6 +282,20 @@ def run_connected(address: ClusterAddress, work: Callable[[Link], Awaitable[Resu
         fail(text)
     except ServerError as error:
         fail(str(error))
+
+
+def run_in_new_loop(work: Awaitable[Result]) -> Result:
+    """Run `work` like `asyncio.run`, but without making its result that of the main task.
+
+    When Python 3.11 restores the SIGINT handler, it builds the `repr` of that task twice, including the whole result.
+    """
+    results: list[Result] = []
+
+    async def run() -> None:
+        results.append(await work)
+
+    asyncio.run(run())
+    return results[0]
 
 
 def describe_cluster(cluster_id: str) -> str:

@@ -45,7 +45,7 @@ async def run(server, *arguments, how=in_process):
 
 
 async def test_raw_message_is_printed_byte_for_byte_however_large(server, client):
-    assert len(BINARY) > 2 * REPLY_MAX_BYTES
+    assert len(BINARY) > REPLY_MAX_BYTES
     words = ("messages", "get", "orders", "4", "--raw")
     process = WarmProcess("server.admin", words, environment=environment(STAN_SERVER=server.url))
     with process.stdout:

@@ -1,4 +1,4 @@
-"""Output shown to operators when messages are republished, and when republishing stops early."""
+"""Output shown to operators when messages are listed or republished, and when republishing stops early."""
 
 import asyncio
 import signal
@@ -15,6 +15,36 @@ from server.errors import ServerError
 from server.protocol import responses
 from server.protocol.data_requests import ReadMessages
 from server.protocol.republishing_requests import ReplayDeadLetters, RepublishMessages
+from server.protocol.stan_pb2 import MsgProto
+
+
+@pytest.mark.parametrize(
+    ("payload", "expected"),
+    [
+        (b"", ""),
+        (b"plain \\ ~", "plain \\ ~"),
+        (b"\x1b[31mred\r\n", "\\x1b[31mred\\r\\n"),
+        ("zwölf\u202e\n".encode(), "zwölf\\u202e\\n"),
+        (b"a\x7f", "61 7f"),
+        ("é\x00".encode(), "c3 a9 00"),
+        ("a\x85".encode(), "61 c2 85"),
+        (b"\xc3a\xa9", "c3 61 a9"),  # valid UTF-8 only without its ASCII character
+    ],
+)
+def test_payload_is_listed_as_escaped_text_unless_it_is_binary(payload, expected):
+    assert messages.line_text(payload, as_hex=False) == expected
+    assert messages.line_text(payload, as_hex=True) == payload.hex(" ")
+
+
+def test_each_message_has_its_own_time_within_and_across_seconds():
+    times_ns = (0, 1, 250_000_000, 10**9, -1)
+    assert [messages.time_text(MsgProto(timestamp=time_ns)) for time_ns in times_ns] == [
+        "1970-01-01T00:00:00Z",
+        "1970-01-01T00:00:00.000000001Z",
+        "1970-01-01T00:00:00.25Z",
+        "1970-01-01T00:00:01Z",
+        "1969-12-31T23:59:59.999999999Z",
+    ]
 
 
 def answer(count: int, behind: int, last: int, **more: object) -> dict[str, object]:

@@ -9,7 +9,7 @@ from rich.console import Group
 from rich.text import Text
 
 from server.admin.terminal.columns import Column, Columns
-from server.admin.terminal.output import fail, show
+from server.admin.terminal.output import clean, fail, show, show_each
 from server.version import VERSION
 from tests.support.commands.admin_process import in_process
 
@@ -27,6 +27,18 @@ def test_json_preserves_names_but_escapes_control_characters(name, capsys):
     printed = capsys.readouterr().out
     assert json.loads(printed) == [{"name": name}]
     assert printed.replace("\n", "").isprintable()
+
+
+@pytest.mark.parametrize("rest", ["", "\\n\n\t", "é", "\u202e\ud800"])
+def test_exactly_the_unprintable_characters_are_escaped(rest, capsys):
+    texts = [f"a{chr(code)}{rest}" for code in range(0x100)]
+    for text in texts:
+        assert clean(text) == "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+
+    show_each(texts)
+    printed = capsys.readouterr().out
+    assert json.loads(printed) == texts
+    assert [line.isprintable() for line in printed.split("\n")[1:-2]] == [True] * len(texts)
 
 
 def test_piped_output_has_whole_names_however_long(capsys):
