@@ -11,11 +11,11 @@ from rich.console import Console
 from server.admin.terminal.columns import Column, Columns
 from server.config.channel_limits import EffectiveLimits, is_literal
 from server.config.channel_settings import CHANNEL_SETTINGS, ORIGINAL_SETTINGS, ChannelSetting
+from server.config.flag_kind import FlagKind
 from server.config.jetstream import JetStreamOptions
 from server.config.model import Options
-from server.config.nats_checks import lower_keys
-from server.config.nats_urls import ANY_HOST, PORT_RANDOM
-from server.config.option import FlagKind
+from server.config.nats_tree import lower_keys
+from server.config.ports import ANY_HOST, PORT_RANDOM
 from server.config.units import format_duration
 from server.extensions.jetstream.names import candidates
 from server.nats import address

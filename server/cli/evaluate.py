@@ -15,12 +15,13 @@ from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
 from server.config.file_store import FileOptions
 from server.config.files import FileSettings, read_files, read_secret
+from server.config.flag_kind import FlagKind
 from server.config.jetstream import JetStreamOptions
 from server.config.lexer import FilePosition
 from server.config.model import Evaluation, Options, StoreLimits
 from server.config.nats_jetstream import NatsJetStream
-from server.config.option import FlagKind
-from server.config.option_table import (
+from server.config.sql import SqlOptions
+from server.config.targets import (
     CHILD_PREFIX,
     CLUSTERED_TARGET,
     CONFIG_TARGET,
@@ -36,7 +37,6 @@ from server.config.option_table import (
     TEST_TARGET,
     TLS_TARGET,
 )
-from server.config.sql import SqlOptions
 from server.config.units import SIZE_ALLOWED, parse_size, quote
 from server.config.work_queue_checks import check_work_queues, keep_for_warnings
 from server.errors import OptionError

@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from typing import Final
 
-from server.config.option_table import LISTEN_TARGET, ROUTES_TARGET, SECTIONS
+from server.config.option_table import SECTIONS
+from server.config.targets import LISTEN_TARGET, ROUTES_TARGET
 
 from .flags import Flag, FlagValue
 

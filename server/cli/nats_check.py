@@ -10,15 +10,10 @@ from typing import Final
 from server.config.model import Evaluation, Options
 from server.errors import ChildError, ConfigError
 from server.nats.embedded import binary
-from server.nats.embedded.command import (
-    CONFIG_NAME,
-    ChildConfig,
-    config_text,
-    keys_by_line,
-    replace_positions_with_keys,
-)
+from server.nats.embedded.command import CONFIG_NAME, ChildConfig, config_text
 from server.nats.embedded.output import PLAIN_LEVEL, without_secrets
-from server.nats.embedded.supervisor import DIRECTORY_PREFIX, write_private
+from server.nats.embedded.positions import keys_by_line, replace_positions_with_keys
+from server.nats.embedded.starting import DIRECTORY_PREFIX, write_private
 from server.node.component_options import child_config
 from store.files.temporary import TemporaryDirectory
 
@@ -75,7 +70,7 @@ def nats_config_error(options: Options) -> str:
         if nats_error or _has_url_resolver(config):
             return nats_error
         # The profiler and OCSP stapling would use the network before the pid file is written.
-        offline = replace(config, settings={**config.settings, "prof_port": 0, "ocsp": False})
+        offline = config._replace(settings={**config.settings, "prof_port": 0, "ocsp": False})
         nats_error = _run(program, offline, directory, "--pid", str(directory))
     return "" if _EXPECTED_ERROR in nats_error else nats_error
 

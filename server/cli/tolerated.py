@@ -2,7 +2,8 @@
 
 from typing import Final
 
-from server.config.option_table import BY_TARGET, CLUSTERED_TARGET
+from server.config.option_table import BY_TARGET
+from server.config.targets import CLUSTERED_TARGET
 from server.errors import OptionError
 
 _DEFAULT_IF_OUT_OF_RANGE: Final = (

@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from server.config.file_keys import CHANNELS_TARGET
-from server.config.option_table import (
+from server.config.pasted_text import literal_warnings, odd_character, reject_odd_characters
+from server.config.targets import (
     CHILD_PREFIX,
     CONFIG_TARGET,
     DEAD_LETTERS_TARGET,
@@ -18,7 +19,6 @@ from server.config.option_table import (
     SECRET_FILE_TARGET,
     STAN_CONFIG_TARGET,
 )
-from server.config.pasted_text import literal_warnings, odd_character, reject_odd_characters
 from server.config.units import quote
 
 from .flag_table import FLAGS

@@ -3,7 +3,7 @@
 from typing import Final
 
 from server.config.file_keys import TLS
-from server.config.option import FlagKind
+from server.config.flag_kind import FlagKind
 from server.config.option_table import SECTIONS
 from server.version import VERSION
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from server.cli.flags import Flag, FlagError, FlagValue, parse
 from server.cli.printing import EXIT_FAILED, fail, print_output
-from server.config.option import FlagKind
+from server.config.flag_kind import FlagKind
 from server.config.units import quote
 from server.errors import ServerError
 from server.runtime.standard_streams import prepare_streams

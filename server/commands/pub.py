@@ -7,7 +7,7 @@ from typing import Final
 
 from server.cli.flags import Flag
 from server.client.errors import ClientError
-from server.config.option import FlagKind
+from server.config.flag_kind import FlagKind
 
 from .command_line import Command, Values, print_stderr, run
 from .connecting import Connector, connection_flags, disconnect

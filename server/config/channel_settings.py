@@ -6,7 +6,7 @@ shows all settings iterates over this list. Stored records must not, because the
 
 from typing import Any, Final, NamedTuple
 
-from .option import FlagKind
+from .flag_kind import FlagKind
 from .option_table import OPTIONS
 from .units import format_duration, friendly_bytes, quote
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
-from .option import FlagKind
+from .flag_kind import FlagKind
 from .option_table import OPTIONS
 
 
@@ -238,5 +238,3 @@ CHILD_KEYS: Final = frozenset(
 
 TOP_NAMES: Final = (STREAMING_NAME, *by_name(OWN_KEYS), *ADDRESS_KEYS, *sorted(CHILD_KEYS))
 """The names that are valid at the top level of every configuration file."""
-
-JETSTREAM_KEY_NAMES: Final = ("key", "ek", "encryption_key")

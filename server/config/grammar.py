@@ -10,7 +10,7 @@ import os.path
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from .lexer import (
     END,
@@ -24,11 +24,11 @@ from .lexer import (
     VariableReference,
     excerpt,
 )
+from .nats_tree import NESTING_MAX, PlainValue, Variable
 
 TEXT_MAX: Final = 16 * 1024 * 1024
 """Maximum number of characters in a file and its includes. A file that is included twice counts twice."""
 
-NESTING_MAX: Final = 100
 
 INCLUDES_MAX: Final = 10
 """Maximum length of a chain of included files, counting the top-level file."""
@@ -57,17 +57,6 @@ _USUAL_VARIABLE: Final = re.compile("[A-Z][A-Z0-9_]*")
 """Matches the names that errors show even as the value of a secret key. Any other may be an unquoted password."""
 
 _QUOTE_VARIABLE: Final = "if the variable holds a password or other text, its value must include quotes, as in 'text'"
-
-PlainValue: TypeAlias = "Scalar | list[PlainValue] | dict[str, PlainValue]"
-
-
-class Variable(str):
-    """A configuration key that is used as a variable, because a `$name` reference elsewhere refers to it.
-
-    nats-server treats such a key as a setting if it recognises the name, and ignores it otherwise.
-    """
-
-    __slots__ = ()
 
 
 @dataclass(slots=True)

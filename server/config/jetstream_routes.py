@@ -9,8 +9,8 @@ from typing import Final
 
 from .model import Options
 from .nats_accounts import system_account
-from .nats_checks import lower_keys
 from .nats_jetstream import NatsJetStream, has_embedded_streams
+from .nats_tree import lower_keys
 
 _LOOPBACK_HOSTS: Final = frozenset(("localhost", "127.0.0.1", "::1"))
 _WILDCARD_HOSTS: Final = frozenset(("", "0.0.0.0", "::"))  # noqa: S104  only compared

@@ -29,9 +29,11 @@ from .cluster import ClusterOptions, check_cluster_id
 from .encryption import EncryptionOptions
 from .file_store import FileOptions
 from .jetstream import JetStreamOptions
-from .nats_checks import check_nats_settings, max_payload
-from .nats_urls import ANY_HOST, DEFAULT_PORT, QueueGroupMode, complete
+from .nats_checks import check_nats_settings
+from .nats_tree import max_payload
+from .nats_urls import QueueGroupMode, complete
 from .option_table import check_ranges, default
+from .ports import ANY_HOST, DEFAULT_PORT
 from .sql import SqlOptions
 from .units import is_utf8, quote
 from .unknown_keys import UnknownLimit

@@ -3,9 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from .grammar import Variable
-from .nats_checks import lower_keys
-from .nats_section import OPERATOR_KEYS
+from .nats_tree import OPERATOR_KEYS, Variable, lower_keys
 
 GLOBAL_ACCOUNT: Final = "$G"
 """The account of all clients that belong to no other."""

@@ -10,17 +10,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from .grammar import PlainValue
-from .nats_checks import lower_keys
+from .nats_tree import WRITE_DEADLINE_S, PlainValue, lower_keys
 from .pasted_text import literal_warnings
 from .units import SECOND_NS, parse_duration, parse_size, quote
-
-WRITE_DEADLINE_S: Final = 10
-"""The default and minimum time that the embedded NATS server waits for a client that is not reading.
-
-A shorter time could disconnect this server during a pause in reading. With a longer one, a subscriber on a slow link
-keeps its backlog, behind which the replies to its pings wait until it gives up its session.
-"""
 
 _NAME_KEYS: Final = frozenset(
     (("server_name",), ("cluster", "name"), ("gateway", "name"), ("gateway", "gateways", "name"))

@@ -10,18 +10,12 @@ from typing import Final
 
 from server.errors import OptionError
 
+from .nats_tree import MAX_PENDING_BYTES, lower_keys, max_payload
 from .units import parse_duration, quote
-
-MAX_PENDING_BYTES: Final = 256 * 1024 * 1024
-"""Maximum number of bytes that the embedded NATS server buffers for one slow client.
-
-This server would exceed the NATS default of 64 MiB when it pauses reading for backpressure.
-"""
 
 _NATS_DEFAULTS: Final = {"max_payload": 1024 * 1024, "max_pending": 64 * 1024 * 1024}
 """The values that nats-server uses if `max_payload` or `max_pending` is 0, in bytes."""
 
-UNLIMITED: Final = -1
 PAYLOAD_MIN_BYTES: Final = 100
 """Minimum `max_payload`. A connect response is never smaller, so no client could connect with less."""
 
@@ -33,17 +27,6 @@ _HOST_PORT: Final = re.compile(r"(\[[^\[\]]*\]|[^:\[\]]*)(:\s*[+-]?[0-9]+\s*)?")
 def limits_connections(settings: Mapping[str, object]) -> bool:
     """Return whether the NATS settings include `max_connections`, under either of its names."""
     return any(key.lower() in ("max_connections", "max_conn") for key in settings)
-
-
-def lower_keys(section: object) -> dict[str, object]:
-    """Return a section of the NATS settings with lower-case keys, as NATS reads it. Anything but a map gives {}."""
-    return {str(key).lower(): value for key, value in section.items()} if isinstance(section, Mapping) else {}
-
-
-def max_payload(settings: Mapping[str, object]) -> int | None:
-    """Return the `max_payload` in `settings` in bytes, or None if it is unset, 0, unlimited or not an integer."""
-    value = settings.get("max_payload")
-    return value if type(value) is int and value not in (0, UNLIMITED) else None
 
 
 def check_nats_settings(settings: Mapping[str, object]) -> None:

@@ -6,7 +6,6 @@ the contents of the known keys itself.
 """
 
 import re
-from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -24,28 +23,14 @@ from .file_keys import (
     TOP_NAMES,
     by_name,
 )
-from .grammar import ConfigBlock, ConfigValue, PlainValue, Variable, plain
+from .grammar import ConfigBlock, ConfigValue, plain
 from .lexer import FilePosition
 from .nats_adapted import adapted
+from .nats_tree import ACCOUNT_KEYS, CREDENTIAL_KEYS, PlainValue, Variable, without
 from .streaming_section import Settings, converted, error_at, find_section, synonym_warnings, targets_of, type_of
 from .units import quote
 from .unknown_keys import TOP, suggestion
 
-OPERATOR_KEYS: Final = (
-    "operator", "operators", "root", "roots", "root_operator", "root_operators", "trusted", "trusted_keys",
-)  # fmt: skip
-"""The keys that put NATS in operator mode, in which JWTs define the accounts."""
-
-ACCOUNT_KEYS: Final = ("accounts", *OPERATOR_KEYS)
-"""The keys that define NATS accounts, or the operators who issue them."""
-CREDENTIAL_KEYS: Final = {
-    "user": "nats_login.user",
-    "username": "nats_login.user",
-    "pass": "nats_login.password",
-    "password": "nats_login.password",
-    "token": "nats_login.token",
-}
-"""The keys of `authorization` that define a single user or token, mapped to the settings that store their values."""
 _ADDRESS: Final = re.compile(r"(?:\[(?P<host6>[^\]]*)\]|(?P<host>[^\s:]*)):(?P<port>\S*)")
 _INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
 _SHARED_SECTIONS: Final = (CLUSTER, TLS)
@@ -174,7 +159,3 @@ def _read_credentials(block: ConfigBlock, settings: NatsSettings) -> None:
             settings.own.warnings.append(
                 f"{block.position}: a password without a user is ignored: the NATS server accepts any client"
             )
-
-
-def without(section: Mapping[str, PlainValue], names: Collection[str]) -> dict[str, PlainValue]:
-    return {key: value for key, value in section.items() if key.lower() not in names}

@@ -1,27 +1,11 @@
 """The types that describe an option. Pure. It avoids pydantic, whose import would delay command line parsing."""
 
 from dataclasses import dataclass
-from enum import StrEnum
 
 from server.errors import OptionError
 
+from .flag_kind import FlagKind
 from .units import format_duration, parse_duration, parse_integer, parse_size
-
-
-class FlagKind(StrEnum):
-    """The type of an option's value."""
-
-    BOOL = "bool"
-    INTEGER = "int"
-    STRING = "string"
-    DURATION = "duration"
-    SIZE = "size"
-    """A size in bytes, which the command line parser leaves as a string.
-
-    The original reports an invalid size only when it evaluates the options, after parsing (O5, O10).
-    """
-    LIST = "list"
-    DURATIONS = "list of durations"
 
 
 @dataclass(frozen=True, slots=True)

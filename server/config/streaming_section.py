@@ -34,7 +34,7 @@ from .file_keys import (
 from .grammar import ConfigBlock, ConfigValue, replacement_warning
 from .lexer import BOOLEANS, FilePosition
 from .nats_urls import split_urls
-from .option_table import CLUSTERED_TARGET
+from .targets import CLUSTERED_TARGET
 from .units import DURATION_ALLOWED, parse_duration, parse_size, quote
 
 _TYPES: Final[Mapping[type, str]] = {

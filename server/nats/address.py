@@ -10,7 +10,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from server.config.nats_urls import DEFAULT_PORT, redact_url
+from server.config.nats_urls import redact_url
+from server.config.ports import DEFAULT_PORT
 from server.errors import ConfigError
 
 DISCOVERED_MAX: Final = 64

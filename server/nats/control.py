@@ -1,21 +1,15 @@
-"""Parses the control lines of a NATS server, classifies its errors, and builds the CONNECT line. Pure.
+"""Parses the control lines of a NATS server, and classifies its errors. Pure.
 
 A *control line* is any line of the NATS protocol that does not begin a message.
 """
 
 import json
 import re
-from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from server.errors import ProtocolError
-
-from .address import Login
-
-if TYPE_CHECKING:
-    from .credentials import UserKey
 
 PING: Final = b"PING\r\n"
 PONG: Final = b"PONG\r\n"
@@ -32,9 +26,6 @@ HARMLESS_ERRORS: Final = (
 _QUOTED: Final = re.compile(r'"([^"]*)"')
 _ENDS_WITH_QUEUE: Final = re.compile(r' using queue "[^"]*"$')
 _ENDS_WITH_QUEUE_AND_SID: Final = re.compile(r' using queue "[^"]*" \(sid "([0-9]{1,20})"\)$')
-
-STEP_TIMEOUT_S: Final = 5.0
-"""Timeout for each step of the handshake (TCP, INFO, TLS, PONG)."""
 
 
 class Verb(Enum):
@@ -123,20 +114,3 @@ def fault(line: bytes) -> ErrorLine:
         subject=quoted[1] if quoted is not None else "",
         is_harmless=text.lower().startswith(HARMLESS_ERRORS),
     )
-
-
-def connect_line(
-    login: Login, key: "UserKey | None", info: Mapping[str, object], options: Mapping[str, object]
-) -> bytes:
-    """Return the CONNECT line for a NATS server that sent `info`. It contains `options` and the credentials."""
-    # The NATS server needs both options to report that a client has disconnected (B51). A server without header
-    # support rejects them.
-    has_headers = bool(info.get("headers"))
-    announced = {**options, "headers": has_headers, "no_responders": has_headers}
-    if login.user is not None:
-        announced |= {"user": login.user, "pass": login.password}
-    if login.token is not None:
-        announced["auth_token"] = login.token
-    if key is not None:
-        announced |= key.proof(str(info.get("nonce") or ""))
-    return b"CONNECT %b\r\n" % json.dumps(announced, sort_keys=True).encode()

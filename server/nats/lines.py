@@ -1,4 +1,4 @@
-"""Builds every NATS protocol line that contains a subject, and rejects subjects that would break one (O763).
+"""Builds the NATS protocol lines that contain a subject, and rejects subjects that would break one (O763).
 
 NATS has no escapes. A space or a line break in a subject would be read as another argument or another command, and NATS
 closes a connection that sends too long a line. A *head* is the start of a line up to the sizes. Code that sends many
@@ -6,7 +6,6 @@ messages to one subject keeps the head, so that the subject is checked once.
 """
 
 import logging
-import re
 import secrets
 from typing import Final
 
@@ -15,17 +14,11 @@ from server.errors import SubjectError
 from stan_common.rate_limit import RateLimit
 
 from . import reserved
-
-ARGUMENTS_MAX_BYTES: Final = 4096
-"""NATS's default `max_control_line`: the maximum length of a line without its verb."""
-
-_NUMBER_BYTES: Final = 11
-"""The number of bytes that a line reserves for a size or a subscription ID, including the space before it."""
+from .subject_arguments import arguments, plain_sub_line
 
 _QUEUE_BYTES: Final = 6
 """The random bytes in a generated NATS queue group name. It is short because messages between NATS servers carry it."""
 
-_SEPARATOR: Final = re.compile(rb"[ \t\r\n]")
 
 logger = logging.getLogger(__name__)
 _log_limit: Final = RateLimit(10_000_000_000)
@@ -33,12 +26,12 @@ _log_limit: Final = RateLimit(10_000_000_000)
 
 def pub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
     """Return `PUB subject [reply] `, to which the caller appends the size. Raises SubjectError."""
-    return b"PUB " + _arguments(subject, reply, numbers=1)
+    return b"PUB " + arguments(subject, reply, numbers=1)
 
 
 def hpub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
     """Return `HPUB subject [reply] `, to which the caller appends the header and total sizes. Raises SubjectError."""
-    return b"HPUB " + _arguments(subject, reply, numbers=2)
+    return b"HPUB " + arguments(subject, reply, numbers=2)
 
 
 def sub_line(subject: str, sid: int, *, only_new: bool = False) -> bytes:
@@ -50,7 +43,7 @@ def sub_line(subject: str, sid: int, *, only_new: bool = False) -> bytes:
     deny queue groups, so an ordinary SUB with the same ID follows. NATS ignores it if the first one succeeded.
     """
     queues = (secrets.token_urlsafe(_QUEUE_BYTES), "") if only_new else ("",)
-    return b"".join(b"SUB %b%d\r\n" % (_arguments(subject, queue, numbers=1), sid) for queue in queues)
+    return b"".join(plain_sub_line(subject, sid, queue) for queue in queues)
 
 
 def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:
@@ -74,16 +67,3 @@ def inbox_head(inbox: str | bytes, reply: str | bytes = b"") -> bytes:
 def frame(head: bytes, payload: bytes) -> bytes:
     """Return the complete frame that publishes `payload`. `head` is `PUB subject [reply] `."""
     return b"%b%d\r\n%b\r\n" % (head, len(payload), payload)
-
-
-def _arguments(subject: str | bytes, reply: str | bytes, *, numbers: int) -> bytes:
-    room = ARGUMENTS_MAX_BYTES - numbers * _NUMBER_BYTES
-    first = _checked(subject, room)
-    return b"%b %b " % (first, _checked(reply, room - len(first) - 1)) if reply else first + b" "
-
-
-def _checked(subject: str | bytes, room: int) -> bytes:
-    encoded = subject.encode(errors="surrogatepass") if isinstance(subject, str) else subject
-    if not 0 < len(encoded) <= room or _SEPARATOR.search(encoded):
-        raise SubjectError(encoded, room)
-    return encoded

@@ -16,9 +16,11 @@ from pathlib import Path
 from typing import Final
 
 from server.errors import ChildError
-from server.monitoring.http.listener import MonitoringPort, MonitorPortError
+from server.monitoring.http.binding import MonitorPortError
+from server.monitoring.http.listener import MonitoringPort
 from server.nats.address import Address
 from server.nats.embedded.command import ChildConfig
+from server.nats.embedded.starting import EarlyChild
 from server.nats.embedded.supervisor import Supervisor
 from server.nats.lobby import Lobby
 from server.runtime.logs import output
@@ -53,10 +55,12 @@ class Listeners:
         self._buffered_lines: list[tuple[str, str]] | None = []
         """The NATS server's log lines as (level, text), buffered until `report` because logging may not be set up."""
 
-    def start_child(self, config: ChildConfig, program: Path) -> None:
+    def start_child(self, config: ChildConfig, program: Path, early: EarlyChild | None = None) -> None:
+        """Start the embedded NATS server in the background, or adopt `early`, which is already running."""
         self.child = Supervisor(config, program, self)
         address = Address(config.connect_host, config.port)
-        self._begin(self.child.start(self._abandoned, lambda port: self._open_lobby(replace(address, port=port))))
+        start = self.child.start(self._abandoned, lambda port: self._open_lobby(replace(address, port=port)), early)
+        self._begin(start)
 
     def use_external(self, address: Address) -> None:
         """Open the lobby on an external NATS server, in the background."""

@@ -1,6 +1,6 @@
 """The NATS subjects on which the server receives the requests for a cluster ID (B1 to B7, B11, B17). Pure."""
 
-from dataclasses import dataclass, field
+from typing import Final
 
 INTERNAL_CHANNEL_PREFIX = "_STAN."
 
@@ -20,29 +20,19 @@ The original replies as to any unknown client, and neither logs nor changes anyt
 """
 
 
-@dataclass(frozen=True, slots=True)
 class Subjects:
     """The request subjects for `cluster_id`. Only the discover prefix is configurable (B11)."""
 
-    cluster_id: str
-    discover_prefix: str = DEFAULT_DISCOVER_PREFIX
-    connect: str = field(init=False)
-    ping: str = field(init=False)
-    publish_prefix: str = field(init=False)
-    subscribe: str = field(init=False)
-    unsubscribe: str = field(init=False)
-    close_subscription: str = field(init=False)
-    close: str = field(init=False)
-
-    def __post_init__(self) -> None:
-        set_ = object.__setattr__
-        set_(self, "connect", f"{self.discover_prefix}.{self.cluster_id}")
-        set_(self, "ping", f"{self.connect}.pings")
-        set_(self, "publish_prefix", f"_STAN.pub.{self.cluster_id}")
-        set_(self, "subscribe", f"_STAN.sub.{self.cluster_id}")
-        set_(self, "unsubscribe", f"_STAN.unsub.{self.cluster_id}")
-        set_(self, "close_subscription", f"_STAN.subclose.{self.cluster_id}")
-        set_(self, "close", f"_STAN.close.{self.cluster_id}")
+    def __init__(self, cluster_id: str, discover_prefix: str = DEFAULT_DISCOVER_PREFIX) -> None:
+        self.cluster_id: Final = cluster_id
+        self.discover_prefix: Final = discover_prefix
+        self.connect: Final = f"{discover_prefix}.{cluster_id}"
+        self.ping: Final = f"{self.connect}.pings"
+        self.publish_prefix: Final = f"_STAN.pub.{cluster_id}"
+        self.subscribe: Final = f"_STAN.sub.{cluster_id}"
+        self.unsubscribe: Final = f"_STAN.unsub.{cluster_id}"
+        self.close_subscription: Final = f"_STAN.subclose.{cluster_id}"
+        self.close: Final = f"_STAN.close.{cluster_id}"
 
     @property
     def publish(self) -> str:

@@ -17,18 +17,14 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from types import FrameType
 from typing import Final
 
+from server.runtime.held_signals import HELD, STOPS, mask
+
 logger = logging.getLogger(__name__)
 
-EXIT_INTERRUPTED: Final = 0
-"""Exit status after SIGINT and SIGQUIT. Source: O225."""
-
-EXIT_TERMINATED: Final = 128 + signal.SIGTERM
-"""Exit status after SIGTERM: 143. Source: O225."""
 
 SIGNAL_SPREAD_S: Final = 0.2
 """The time that a process manager may take between signalling the embedded NATS server and this process (O1237).
@@ -37,23 +33,11 @@ The loss of that NATS server is logged only after this delay, because it is not 
 """
 
 if sys.platform == "win32":
-    # Windows can send only these two signals, and has no signal mask. It also sends SIGBREAK when a console window
-    # or a container is closed.
-    _HELD: Final[tuple[signal.Signals, ...]] = ()
-    _STOPS: Final = {signal.SIGINT: EXIT_INTERRUPTED, signal.SIGBREAK: EXIT_INTERRUPTED}
-
-    def _mask(*, is_held: bool) -> None:
-        """Do nothing, because Windows cannot block and unblock signals."""
 
     def _install_wakeup_pipe(_loop: asyncio.AbstractEventLoop) -> None:
         """Do nothing, because the Windows event loop wakes up for signals by itself."""
 
 else:
-    _HELD: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-    _STOPS: Final = {signal.SIGINT: EXIT_INTERRUPTED, signal.SIGQUIT: EXIT_INTERRUPTED, signal.SIGTERM: EXIT_TERMINATED}
-
-    def _mask(*, is_held: bool) -> None:
-        signal.pthread_sigmask(signal.SIG_BLOCK if is_held else signal.SIG_UNBLOCK, _HELD)
 
     def _install_wakeup_pipe(loop: asyncio.AbstractEventLoop) -> None:
         """Make signals wake the event loop, by means of a pipe.
@@ -67,34 +51,6 @@ else:
         os.set_blocking(write_fd, False)
         loop.add_reader(read_fd, os.read, read_fd, 4096)
         signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
-
-
-@contextmanager
-def held() -> Iterator[None]:
-    """Protect the process from signals during startup, until `install` sets the real handlers.
-
-    SIGHUP, SIGUSR1 and SIGUSR2 are blocked, because they would kill the process by default and other processes may
-    already know its PID. The stop signals exit immediately. They need a handler because PID 1 of a container does not
-    receive them otherwise. Enter this context before any thread starts, because a thread that does not block the
-    signals would receive them.
-    """
-    _mask(is_held=True)
-    before = {number: signal.signal(number, _exit_immediately) for number in _STOPS}
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            if signal.getsignal(number) is _exit_immediately:
-                signal.signal(number, handler)
-        _mask(is_held=False)
-
-
-def _exit_immediately(number: int, _frame: FrameType | None) -> None:
-    """Handle a stop signal during early startup with `os._exit`, because SystemExit could be swallowed.
-
-    This is safe: the store is not open yet, and an embedded NATS server exits with this process (O119).
-    """
-    os._exit(_STOPS[signal.Signals(number)])
 
 
 _LEFT_ALONE: Final = frozenset(
@@ -122,7 +78,7 @@ _FAULTS: Final = frozenset(
 
 def ignored_signals() -> list[signal.Signals]:
     """Return the signals to ignore: those that mean nothing to the server but would kill it by default (O228)."""
-    known = {*_STOPS, *_HELD}
+    known = {*STOPS, *HELD}
     return [
         number
         for number in sorted(signal.valid_signals())
@@ -159,7 +115,7 @@ def install(
             on_reload()
         else:
             is_stopping = True
-            on_stop(_STOPS[received])
+            on_stop(STOPS[received])
 
     def dispatch(number: int, _frame: FrameType | None) -> None:
         # A closed loop means that the process is about to exit, so there is nothing left to stop or reopen.
@@ -167,8 +123,8 @@ def install(
             loop.call_soon_threadsafe(handle, signal.Signals(number))
 
     _install_wakeup_pipe(loop)
-    for number in (*_STOPS, *_HELD):
+    for number in (*STOPS, *HELD):
         signal.signal(number, dispatch)
     for number in ignored_signals():
         signal.signal(number, signal.SIG_IGN)
-    _mask(is_held=False)
+    mask(is_held=False)

@@ -2,7 +2,7 @@
 
 from typing import Any, NamedTuple
 
-from server.config.option import FlagKind
+from server.config.flag_kind import FlagKind
 
 
 class Sample(NamedTuple):

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import fields
 from typing import Final
 
 from server.cluster.ft.group import group_subject
@@ -172,7 +171,7 @@ def page(client_meanings: Mapping[str, str] = CLIENT_MEANINGS, raft_meanings: Ma
 def client_subjects(cluster_id: str) -> dict[str, str]:
     """Return the subjects on which the server receives client requests, by field name."""
     subjects = Subjects(cluster_id)
-    found = {field.name: str(getattr(subjects, field.name)) for field in fields(Subjects)}
+    found = dict(vars(subjects))
     return {
         name: f"{one}.>" if name == "publish_prefix" else one for name, one in found.items() if name not in _NO_SUBJECTS
     }

@@ -20,8 +20,8 @@ from typing import Any, Final, Self
 
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
-from server.config.nats_checks import lower_keys
 from server.config.nats_jetstream import Identity
+from server.config.nats_tree import lower_keys
 from server.config.units import parse_duration
 from server.extensions.jetstream.embedded import Embedded
 from server.storage.streams.layout import META_FILE, SUBDIRECTORY

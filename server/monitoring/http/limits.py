@@ -54,6 +54,3 @@ CHUNK_BYTES: Final = 64 * 1024
 
 PRODUCE_NS: Final = 2_000_000
 """The time per loop iteration in which all responses may generate output, so as not to delay messages (O311)."""
-
-BACKLOG: Final = 512
-"""Listen backlog: the number of connections that the kernel queues until they are accepted."""

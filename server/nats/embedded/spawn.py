@@ -4,15 +4,16 @@ On Windows, a job object kills its processes when its last handle is closed. On 
 the guarantee.
 """
 
-import asyncio
 import os
+import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 if sys.platform == "win32":
     import ctypes
-    import subprocess
+    import msvcrt
+    import time
     from ctypes import wintypes
 
     _KILL_ON_CLOSE: Final = 0x2000
@@ -30,7 +31,7 @@ if sys.platform == "win32":
             ("rest", ctypes.c_byte * (144 - 20)),
         )
 
-    async def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, int]:
+    def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[subprocess.Popen[bytes], int]:
         """Start `program` with the extra environment `variables`, and with stdout and stderr in one pipe.
 
         Return the process, and a job handle whose closing kills it. Close the handle with `release` after the exit.
@@ -42,11 +43,12 @@ if sys.platform == "win32":
         kernel.SetInformationJobObject(
             wintypes.HANDLE(job), _EXTENDED_LIMITS, ctypes.byref(limits), ctypes.sizeof(limits)
         )
-        process = await asyncio.create_subprocess_exec(
-            *program,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
+        process = subprocess.Popen(  # noqa: S603  the operator chose the program
+            program,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            bufsize=0,
             env={**os.environ, **variables},
             creationflags=subprocess.CREATE_NEW_PROCESS_GROUP,  # Ctrl-C reaches only the parent (O119)
         )
@@ -58,25 +60,38 @@ if sys.platform == "win32":
     def release(guard_handle: int) -> None:
         ctypes.WinDLL("kernel32").CloseHandle(wintypes.HANDLE(guard_handle))
 
+    def wait_readable(pipe: int, timeout_s: float) -> bool:
+        """Return whether `pipe` has data or is closed within `timeout_s`. Windows can only poll an anonymous pipe."""
+        kernel = ctypes.WinDLL("kernel32")
+        handle = wintypes.HANDLE(msvcrt.get_osfhandle(pipe))
+        available = wintypes.DWORD()
+        deadline_s = time.monotonic() + timeout_s
+        while kernel.PeekNamedPipe(handle, None, 0, None, ctypes.byref(available), None) and not available.value:
+            if time.monotonic() >= deadline_s:
+                return False
+            time.sleep(0.001)
+        return True
+
 else:
+    import select
     from pathlib import Path
 
     _LAUNCHER: Final = Path(__file__).with_name("launcher.py")
     """The script that starts nats-server. It is not imported, because loading its ctypes would slow down startup."""
 
-    async def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, int]:
+    def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[subprocess.Popen[bytes], int]:
         """Start `program` with the extra environment `variables`, and with stdout and stderr in one pipe.
 
         Return the process, and a descriptor whose closing kills it. Close the descriptor with `release` after the exit.
         """
         read_end, write_end = os.pipe()
         try:
-            process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-I", "-S", str(_LAUNCHER), str(os.getpid()), str(read_end)),
-                *program,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.STDOUT,
+            process = subprocess.Popen(  # noqa: S603  the operator chose the program
+                [sys.executable, "-I", "-S", str(_LAUNCHER), str(os.getpid()), str(read_end), *program],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                bufsize=0,
                 env={**os.environ, **variables},
                 pass_fds=(read_end,),
                 start_new_session=True,  # Ctrl-C in the terminal reaches only the parent (O119)
@@ -90,3 +105,9 @@ else:
 
     def release(guard_handle: int) -> None:
         os.close(guard_handle)
+
+    def wait_readable(pipe: int, timeout_s: float) -> bool:
+        """Return whether `pipe` has data or is closed within `timeout_s`."""
+        poller = select.poll()  # `select` fails for descriptors above 1023, and a parent may pass on that many
+        poller.register(pipe, select.POLLIN)
+        return bool(poller.poll(timeout_s * 1000))

@@ -62,8 +62,14 @@ NEEDED_LATER: Final = {
       "server.node.leader", "store.machine", "typer"),
 }  # fmt: skip
 
-MODULES_MAX: Final = 280
-"""Modules that may be loaded when the client port opens. The whole server has about 500."""
+SLOW_TO_IMPORT: Final = {
+    *("dataclasses", "datetime", "decimal", "difflib", "encodings.idna", "inspect", "logging", "secrets", "ssl"),
+    *("server.config.grammar", "server.config.option_table", "server.config.pasted_text"),
+}  # fmt: skip
+"""Modules that every server needs, but only after its ports are open."""
+
+OWN_MODULES_MAX: Final = 45
+"""How many of this project's modules and packages may be loaded when the client port opens."""
 
 
 @contextmanager
@@ -126,10 +132,43 @@ async def test_ports_open_before_the_options_are_validated(store: StoreType, tmp
     """
     with paused("pydantic", tmp_path, store=store, options=("-SDV", "-mc", "5")) as (server, modules, fifo):
         assert modules & NEEDED_LATER == set()
-        assert len(modules) <= MODULES_MAX
         assert is_served(server.port)
         assert is_served(server.monitoring_port)
         await connects_once(server, fifo)
+
+
+@pytest.mark.spec("O1420", "O611")
+@pytest.mark.asyncio
+@pytest.mark.parametrize("kind", ["embedded", "routes", "external"])
+async def test_ports_open_before_asyncio_and_the_option_table_are_imported(kind: str, tmp_path: Path) -> None:
+    """Every import before this point delays the port, for which some test suites wait only 250 ms."""
+    with ExitStack() as stack:
+        url = stack.enter_context(NatsProcess()).url if kind == "external" else None
+        options = ["-SDV", "-hbi", "30s"]
+        if kind == "routes":
+            options += ["-cluster", f"nats://{HOST}:{free_port()}", "-routes", f"nats://{HOST}:{free_port()}"]
+        server, modules, fifo = stack.enter_context(paused("asyncio", tmp_path, options=options, nats_url=url))
+
+        assert modules & (SLOW_TO_IMPORT | NEEDED_LATER) == set()
+        own = {name for name in modules if name.partition(".")[0] in ("server", "raft", "store", "stan_common")}
+        assert len(own) <= OWN_MODULES_MAX, sorted(own)
+        assert is_served(server.monitoring_port)
+
+        client, response = await begin_connect(server.url, "early")
+        async with client:
+            fifo.write_text("")
+            assert await response == ""
+        if kind != "external":
+            server.wait_for_log("Starting nats-server")  # this line was read before the event loop existed
+
+
+@pytest.mark.spec("O1420", "O119", "O225")
+def test_nats_server_exits_with_a_parent_that_has_no_event_loop_yet(tmp_path: Path) -> None:
+    """At this point, SIGTERM makes the parent exit without any cleanup."""
+    with paused("asyncio", tmp_path) as (server, _, _):
+        assert is_served(server.port)
+        os.kill(server.pid, signal.SIGTERM)
+        wait_served(server.port, served=False, timeout_s=START_TIMEOUT_S)
 
 
 @pytest.mark.spec("O610", "O611")

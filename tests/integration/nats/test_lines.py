@@ -8,9 +8,10 @@ import pytest
 from server.errors import SubjectError
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.nats.dial import Security
-from server.nats.lines import ARGUMENTS_MAX_BYTES, hpub_head
+from server.nats.lines import hpub_head
 from server.nats.link import Link
 from server.nats.output_buffer import OutputBuffer
+from server.nats.subject_arguments import ARGUMENTS_MAX_BYTES
 from tests.support.network.nats_process import NatsProcess
 from tests.support.servers.server_process import REPOSITORY
 
@@ -54,8 +55,9 @@ def test_invalid_subjects_are_rejected_before_nats_sees_them(caplog: pytest.LogC
 
 
 @pytest.mark.spec("O763")
-def test_only_one_module_builds_nats_pub_and_sub_lines() -> None:
+def test_only_the_modules_that_check_subjects_build_nats_pub_and_sub_lines() -> None:
     """A NATS protocol line that is built anywhere else would bypass the validation of subjects."""
     literal = re.compile(r"""["'](?:H?PUB|SUB) """)
     files = [file for package in ("server", "raft") for file in (REPOSITORY / package).rglob("*.py")]
-    assert [file.name for file in files if literal.search(file.read_text())] == ["lines.py"]
+    builders = sorted(file.name for file in files if literal.search(file.read_text()))
+    assert builders == ["lines.py", "subject_arguments.py"]

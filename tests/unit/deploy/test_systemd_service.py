@@ -10,7 +10,7 @@ import pytest
 
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.runtime.signals import EXIT_TERMINATED
+from server.runtime.held_signals import EXIT_TERMINATED
 from tests.architecture.checkout import PACKAGES, files
 
 ROOT = Path(__file__).parents[3]

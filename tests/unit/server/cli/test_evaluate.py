@@ -9,7 +9,7 @@ from server.cli.flag_table import FLAGS, is_enabled
 from server.cli.flags import FlagError, parse
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
-from server.config.option_table import HELP_TARGET
+from server.config.targets import HELP_TARGET
 from server.errors import OptionError
 
 SQL = "--sql_driver postgres --sql_source host=h"

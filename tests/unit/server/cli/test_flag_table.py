@@ -13,10 +13,12 @@ from server.config.encryption import EncryptionOptions
 from server.config.file_keys import CHANNELS_TARGET, KEYS, OWN_KEYS
 from server.config.file_keys import SECTIONS as FILE_SECTIONS
 from server.config.file_store import FileOptions
+from server.config.flag_kind import FlagKind
 from server.config.jetstream import JetStreamOptions
 from server.config.model import Options, StoreLimits
-from server.config.option import FlagKind
-from server.config.option_table import (
+from server.config.option_table import SECTIONS
+from server.config.sql import SqlOptions
+from server.config.targets import (
     CHILD_PREFIX,
     CLUSTERED_TARGET,
     CONFIG_TARGET,
@@ -29,7 +31,6 @@ from server.config.option_table import (
     NATS_TRACE_VERBOSE_TARGET,
     NO_TARGET,
     SECRET_FILE_TARGET,
-    SECTIONS,
     SIGNAL_TARGET,
     STAN_CONFIG_TARGET,
     STAN_DEBUG_AND_TRACE_TARGET,
@@ -37,7 +38,6 @@ from server.config.option_table import (
     TLS_TARGET,
     VERSION_TARGET,
 )
-from server.config.sql import SqlOptions
 from server.config.units import parse_duration, parse_integer, parse_size
 from tools.reference.options import NEW_NAMES
 

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from server.cli.flags import Flag, FlagError, parse
-from server.config.option import FlagKind
+from server.config.flag_kind import FlagKind
 
 FLAGS = (
     Flag(("D", "debug"), FlagKind.BOOL),

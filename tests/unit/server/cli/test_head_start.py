@@ -7,9 +7,10 @@ from hypothesis import strategies as st
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import BY_NAME, FLAGS
 from server.cli.flags import FlagValue, parse
-from server.cli.head_start import plan
-from server.config.option import FlagKind
+from server.cli.start_plan import COMMON_FLAGS, plan, plan_for
+from server.config.flag_kind import FlagKind
 from server.node.component_options import child_config
+from server.runtime import systemd
 
 VALUES: dict[FlagKind, list[FlagValue]] = {
     FlagKind.BOOL: [True, False],
@@ -51,8 +52,9 @@ def assert_as_validated(flags: dict[str, FlagValue]) -> None:
     if found := plan(flags, {}):
         options = evaluate(flags, {}).options
         assert (found.child, found.http_port) == (child_config(options), options.http_port)
+        assert found.cluster_id == options.cluster_id
         assert options.cluster is None
-        assert options.nats_urls == ((found.external.url,) if found.external else ())
+        assert options.nats_urls == (("nats://{}:{}".format(*found.external),) if found.external else ())
         assert not any((options.ft_group, options.http_host, options.https_port))
 
 
@@ -83,7 +85,7 @@ def test_early_start_agrees_with_full_validation_for_combinations_of_flags(pairs
     ],
 )
 def test_usual_command_lines_open_the_ports_before_full_validation(words: str) -> None:
-    assert plan(parse(words.split(), FLAGS).given, {}) is not None
+    assert plan_for(words.split(), {}) is not None
     assert_as_validated(dict(parse(words.split(), FLAGS).given))
 
 
@@ -92,7 +94,18 @@ def test_usual_command_lines_open_the_ports_before_full_validation(words: str) -
 )
 def test_unusual_command_lines_are_fully_validated_before_any_port_opens(words: str) -> None:
     """In particular, no port may open without the authentication or TLS that was requested."""
-    assert plan(parse(words.split(), FLAGS).given, {}) is None
+    assert plan_for(words.split(), {}) is None
+
+
+@pytest.mark.parametrize("words", ["-v", "-p 1 -h", "-p 1 version", "import", "-sl stop", "-p", "-p x", "-p 1 -xxx"])
+def test_command_lines_that_run_no_server_open_no_port(words: str) -> None:
+    assert plan_for(words.split(), {}) is None
+
+
+def test_common_flags_agree_with_the_option_table() -> None:
+    for flag in COMMON_FLAGS:
+        declared = BY_NAME[flag.names[0]]
+        assert (flag.names, flag.kind, flag.target) == (declared.names, declared.kind, declared.target)
 
 
 def test_printing_the_nats_configuration_opens_no_port() -> None:
@@ -101,7 +114,7 @@ def test_printing_the_nats_configuration_opens_no_port() -> None:
 
 @pytest.mark.spec("O572")
 @pytest.mark.parametrize(
-    "name", ["NATS_STREAMING_ENCRYPTION_KEY", "NATS_STREAMING_ENCRYPTION_OLD_KEYS", "NOTIFY_SOCKET"]
+    "name", ["NATS_STREAMING_ENCRYPTION_KEY", "NATS_STREAMING_ENCRYPTION_OLD_KEYS", *systemd.VARIABLES]
 )
 def test_nats_server_is_not_started_early_if_the_environment_has_keys_or_a_systemd_socket(name: str) -> None:
     """Those variables must be removed before the NATS server starts, or it would inherit them."""

@@ -44,7 +44,7 @@ def _restored_logging() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _no_head_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep the command from starting a NATS server early, since no test here needs one."""
-    monkeypatch.setattr("server.cli.head_start.plan", lambda *_: None)
+    monkeypatch.setattr("server.cli.start_plan.plan", lambda *_: None)
 
 
 @pytest.fixture
@@ -226,7 +226,7 @@ def test_unexpected_error_is_logged_with_its_traceback(
 
 STARTING = """
 import os, signal, sys, types
-import server.cli.head_start
+import server.cli.start_plan, server.node
 from server.cli.main import main
 
 def run(*_, **keywords):
@@ -234,7 +234,7 @@ def run(*_, **keywords):
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(3)]
     os._exit(99 if min(files) > 2 else 1)
 
-server.cli.head_start.plan = lambda *_: None
+server.cli.start_plan.plan = lambda *_: None
 server.node.launch = sys.modules["server.node.launch"] = types.SimpleNamespace(run=run)
 sys.exit(main(sys.argv[2:]))
 """

@@ -5,8 +5,8 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import Flag, FlagValue
-from server.config.option import FlagKind
-from server.config.option_table import JSON_TARGET
+from server.config.flag_kind import FlagKind
+from server.config.targets import JSON_TARGET
 from server.errors import ConfigError
 from tools.reference.options import NO_EFFECT, state
 

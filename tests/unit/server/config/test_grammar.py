@@ -11,17 +11,16 @@ from server.config.grammar import (
     ENVIRONMENT_MAX,
     INCLUDED_FILES_MAX,
     INCLUDES_MAX,
-    NESTING_MAX,
     TEXT_MAX,
     WARNINGS_MAX,
     ConfigBlock,
     ConfigValue,
     ParsedFile,
-    PlainValue,
     parse_file,
     plain,
 )
 from server.config.lexer import FilePosition, GrammarError
+from server.config.nats_tree import NESTING_MAX, PlainValue
 from server.errors import ConfigError
 
 MIB = 1 << 20

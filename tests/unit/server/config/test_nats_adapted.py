@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 import trustme
 
-from server.config.grammar import PlainValue, parse_file
+from server.config.grammar import parse_file
 from server.config.nats_adapted import CONNECTIONS_MAX
 from server.config.nats_section import NatsSettings, read
+from server.config.nats_tree import PlainValue
 from server.config.render import render
 from tests.support.network.certificates import CertificateFiles, write_certificate
 from tests.unit.server.config.nats_judge import judge

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from server.config.grammar import NESTING_MAX, PlainValue, parse_file, plain
+from server.config.grammar import parse_file, plain
+from server.config.nats_tree import NESTING_MAX, PlainValue
 from server.config.render import Renderable, quoted, render
 from server.config.units import INT64_MAX, INT64_MIN
 from tests.unit.server.config.nats_judge import digest_of, judge

@@ -13,7 +13,8 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, MonitorPortError, tls_context
+from server.monitoring.http.binding import MonitorPortError
+from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, tls_context
 from tests.support.network.certificates import write_weak_certificate
 from tests.support.network.ports import HOST, is_served
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from server.monitoring.http.binding import MonitorPortError
 from server.monitoring.http.limits import CHUNK_BYTES, PRODUCE_NS, HttpLimits
-from server.monitoring.http.listener import MonitorPortError
 from server.monitoring.response import EndpointResponse
 from tests.support.network.ports import HOST, is_served
 from tests.unit.server.monitoring.http_harness import Client, Pages, Producer, fetch, serving, text_page, until

@@ -14,7 +14,6 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable
 from ctypes.util import find_library
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,6 +25,7 @@ from server.nats.dial import DialError, Security, dial
 from server.nats.embedded import supervisor
 from server.nats.embedded.binary import find
 from server.nats.embedded.command import ChildConfig, max_pending
+from server.nats.embedded.starting import keep_private, write_private
 from server.nats.embedded.supervisor import (
     DELAY_MAX_NS,
     DELAY_MIN_NS,
@@ -33,8 +33,6 @@ from server.nats.embedded.supervisor import (
     STABLE_NS,
     Backoff,
     Supervisor,
-    keep_private,
-    write_private,
 )
 from tests.support.clocks.steady_loop import steady_loop
 from tests.support.network.ports import HOST, is_served, wait_served
@@ -442,10 +440,10 @@ async def test_child_does_not_inherit_ignored_signals(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 async def test_reload_keeps_random_ports_and_survives_invalid_settings(watched: Watched) -> None:
     port, http_port = watched.supervisor.port, watched.supervisor.http_port
-    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
-    refused = await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": "abc"}))
+    assert await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 2_000_000})) == ""
+    refused = await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": "abc"}))
     assert refused.startswith('configuration, key "max_payload": ')
-    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
+    assert await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 3_000_000})) == ""
     dialled = await dial(parse(watched.supervisor.url), "test", Security())
     assert dialled.info["max_payload"] == 3_000_000
     await dialled.close()
@@ -458,13 +456,13 @@ async def test_reload_keeps_random_ports_and_survives_invalid_settings(watched: 
 async def test_max_payload_is_reloaded_although_the_default_max_pending_depends_on_it(watched: Watched) -> None:
     child = watched.supervisor
     for mib in (5, 1, 8):
-        assert await child.reload(replace(CONFIG, settings={"max_payload": mib << 20})) == ""
+        assert await child.reload(CONFIG._replace(settings={"max_payload": mib << 20})) == ""
         async with await RawNats.connect(child.url) as client:
             assert client.server_info["max_payload"] == mib << 20
     assert len([text for level, text in watched.lines if level == "WRN" and "max_pending stays at 8 MiB" in text]) == 2
 
-    assert "max_pending" in await child.reload(replace(CONFIG, settings={"max_payload": (8 << 20) + 1}))
-    assert "MaxPending" in await child.reload(replace(CONFIG, settings={"max_pending": 9 << 20}))
+    assert "max_pending" in await child.reload(CONFIG._replace(settings={"max_payload": (8 << 20) + 1}))
+    assert "MaxPending" in await child.reload(CONFIG._replace(settings={"max_pending": 9 << 20}))
 
 
 @pytest.mark.spec("O227")
@@ -481,8 +479,8 @@ async def test_nats_reload_reports_its_own_result_despite_concurrent_sighups(wat
     signalling = asyncio.create_task(hang_up())
     try:
         for size in range(100_000, 100_030):
-            assert "max_payload" in await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": "abc"}))
-            assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": size})) == ""
+            assert "max_payload" in await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": "abc"}))
+            assert await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": size})) == ""
             async with await RawNats.connect(watched.supervisor.url) as client:
                 assert client.server_info["max_payload"] == size
     finally:
@@ -494,7 +492,7 @@ async def test_nats_reload_reports_its_own_result_despite_concurrent_sighups(wat
 @pytest.mark.asyncio
 async def test_restarted_child_uses_the_reloaded_settings(watched: Watched) -> None:
     port = watched.supervisor.port
-    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
+    assert await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 2_000_000})) == ""
     os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
     await watched.until(
         lambda: (
@@ -520,7 +518,7 @@ async def test_reload_and_restart_survive_removal_of_the_temporary_directory(pri
     try:
         (folder,) = private_temp.iterdir()
         shutil.rmtree(folder)
-        assert await watched.supervisor.reload(replace(config, settings={"max_payload": 2_000_000})) == ""
+        assert await watched.supervisor.reload(config._replace(settings={"max_payload": 2_000_000})) == ""
         assert stat.S_IMODE(folder.stat().st_mode) == 0o700
         shutil.rmtree(folder)
         folder.write_text("nothing can be written below a file")
@@ -555,7 +553,7 @@ async def test_reload_during_a_restart_is_applied_once_the_child_is_ready(watche
     async with asyncio.timeout(20):
         while watched.supervisor.statistics().starts == 1:
             await asyncio.sleep(0)
-    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
+    assert await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 2_000_000})) == ""
     dialled = await dial(parse(watched.supervisor.url), "test", Security())
     assert dialled.info["max_payload"] == 2_000_000
     await dialled.close()
@@ -567,7 +565,7 @@ async def test_invalid_reload_while_the_child_is_down_does_not_prevent_its_resta
     os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
     await watched.until(lambda: watched.exits)
     assert not watched.supervisor.statistics().is_running
-    refused = await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": "abc"}))
+    refused = await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": "abc"}))
     assert refused.startswith('configuration, key "max_payload": ')
     assert watched.supervisor.statistics().is_running
     assert len(watched.exits) == 1
@@ -578,13 +576,13 @@ async def test_invalid_reload_while_the_child_is_down_does_not_prevent_its_resta
 async def test_reload_fails_at_once_if_the_child_dies_during_it(watched: Watched) -> None:
     pid = watched.supervisor.statistics().pid
     os.kill(pid, signal.SIGSTOP)
-    reload = asyncio.create_task(watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})))
+    reload = asyncio.create_task(watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 2_000_000})))
     await asyncio.sleep(0)
     os.kill(pid, signal.SIGKILL)
     assert await reload == "nats-server exited during the reload"
-    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
+    assert await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 3_000_000})) == ""
     await watched.until(lambda: watched.supervisor.statistics().starts == 2)
-    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
+    assert await watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 3_000_000})) == ""
 
 
 @pytest.mark.spec("O227")
@@ -593,7 +591,7 @@ async def test_slow_reload_is_reported_as_applied(watched: Watched) -> None:
     """nats-server checks the bcrypt password of every connected client again, which can take minutes."""
     pid = watched.supervisor.statistics().pid
     os.kill(pid, signal.SIGSTOP)
-    reload = asyncio.create_task(watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})))
+    reload = asyncio.create_task(watched.supervisor.reload(CONFIG._replace(settings={"max_payload": 2_000_000})))
     await asyncio.sleep(0)
     steady_loop().now_s += 600
     await asyncio.sleep(0)
@@ -644,7 +642,7 @@ async def test_child_starts_and_restarts_without_netlink(tmp_path: Path, is_rand
 async def test_reload_before_the_start_applies_to_the_start() -> None:
     config = ChildConfig(host=HOST, port=-1)
     watched = Watched(config)
-    assert await watched.supervisor.reload(replace(config, settings={"max_payload": 2_000_000})) == ""
+    assert await watched.supervisor.reload(config._replace(settings={"max_payload": 2_000_000})) == ""
     await watched.supervisor.start()
     try:
         dialled = await dial(parse(watched.supervisor.url), "test", Security())
