@@ -40,7 +40,7 @@ follower's response.
 """
 
 DELIVERY_LIMITS = {"one-by-one": 57, "fan-out": 9}
-"""Calls per delivered and acknowledged message on a standalone server with the C modules, about 5% above the count."""
+"""Calls per delivered and acknowledged message on a standalone server with compiled loops, about 5% above the count."""
 
 DELIVERIES = 1000
 

@@ -122,14 +122,9 @@ class AckWindow:
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
-        """Record several acks. If they are for the oldest pending messages, in order, only `floor` needs to move."""
-        end = self.floor + len(seqs)
-        has_per_message_state = self.ahead or self.counts
-        if end <= self.next_seq and not has_per_message_state and seqs == list(range(self.floor, end)):
-            self.floor = end
-        else:
-            for seq in seqs:
-                self.ack(seq)
+        """Record several acks. `apply_acks` has a shortcut for those that only raise `floor`."""
+        for seq in seqs:
+            self.ack(seq)
 
     def skip_acked(self) -> None:
         """Advance `floor`, the lowest unacknowledged sequence, past those that were already acked out of order."""

@@ -4,8 +4,9 @@ from itertools import pairwise
 
 import pytest
 
-from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS, timestamp_field
+from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS, NumberField
 from server.protocol.stan_pb2 import MsgProto
+from store.entries.message import TIMESTAMP_TAG
 from store.entries.operations import Append, Expire
 from tests.support.clocks.moved_loop import NS
 from tests.support.leader.harness import EPOCH_NS, leading
@@ -85,8 +86,9 @@ def test_clock_that_is_set_back_dates_only_channels_without_later_messages(step_
 
 
 def test_timestamp_field_equals_that_of_protobuf() -> None:
+    field = NumberField(TIMESTAMP_TAG)
     for time_ns in (2**bits + offset for bits in range(1, 63) for offset in (-1, 0, 1)):
-        assert timestamp_field(time_ns) == MsgProto(timestamp=time_ns).SerializeToString()
+        assert field.encode(time_ns) == MsgProto(timestamp=time_ns).SerializeToString()
 
 
 @pytest.mark.parametrize("reply", ["", "answers"])
