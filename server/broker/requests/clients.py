@@ -104,11 +104,11 @@ class Clients:
         self.heartbeat_sender = HeartbeatSender(
             self, self.state, self.unapplied, shell, disconnects.heartbeats, requests, options.hb_timeout_ns / 1e9
         )
-        self.early_requests = EarlyRequests(shell) if options.partitioning else None
         self.arrivals = ArrivalOrder()
         """The order of recent requests. It stays empty without partitioning."""
         self.connecting: dict[str, bytes] = {}
         """The reply subject of each connect request in progress, by client ID."""
+        self.early_requests = EarlyRequests(shell, self.connecting) if options.partitioning else None
         self._probing: dict[str, bytes] = {}
         """The reply subjects of the connects that wait to learn whether their client ID's current owner is alive."""
         self.marks = ClientMarks(self.state, self.batches)
@@ -216,9 +216,8 @@ class Clients:
             refuse()
         else:
             retry = partial(self.connect, message)
-            # Like a close, this request waits even if earlier requests with its client ID have timed out.
             self.early_requests.hold(
-                request.clientID, len(message.payload), retry=retry, refuse=timed_out, is_close=True
+                request.clientID, len(message.payload), retry=retry, refuse=timed_out, always_waits=True
             )
 
     def register_known(self, client: Client, done: Done, *, may_predate_restore: bool) -> None:
@@ -302,6 +301,7 @@ class Clients:
             if self.early_requests is None:
                 refuse()
                 return
+            # An immediate refusal could reach the client before the successful reply from another server.
             # This close applies only to a connect that was read before it. A later connect starts a new connection.
             is_connecting = client_id in self.connecting
             retry = partial(self.close, message, self.arrivals.latest if arrival is None else arrival)
@@ -310,7 +310,7 @@ class Clients:
                 len(message.payload),
                 retry=retry if is_connecting else refuse,
                 refuse=refuse,
-                is_close=True,
+                always_waits=True,
             )
         elif arrival is not None and self.arrivals.connected_after(arrival, client.digest):
             # The replay of a later connect request has overtaken this close (O1095).

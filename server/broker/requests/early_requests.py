@@ -4,12 +4,14 @@ Every server replies to a connect, and the client proceeds after the first reply
 read or applied the connect yet. The client's requests then wait for at most one second and are retried in order. They
 do not delay other clients.
 
-A close request waits even if its client has timed out before. An immediate "unknown client" error could reach the
-client before the successful reply from another server.
+When a publish or ping times out, the client's further ones are refused without waiting, so that a lost client cannot
+fill the buffer. A client ID outlives its connection, however, and the timeout of one connection must not fail the
+requests of the next (O1435). Subscribe, close and connect requests therefore always wait their own second, and so do
+publishes that name only a client ID while a connect with that ID is in progress.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -43,6 +45,7 @@ class _HeldRequest:
     retry: Callable[[], None]
     refuse: Callable[[], None]
     channel: str
+    always_waits: bool
 
 
 @dataclass(slots=True)
@@ -50,12 +53,14 @@ class EarlyRequests:
     """Buffers requests that arrive before their client's connect has been applied, in order of arrival."""
 
     shell: Shell
+    connecting: Container[Key]
+    """A live view of the client IDs whose connect is in progress."""
     _held: OrderedDict[int, _HeldRequest] = field(default_factory=OrderedDict)
     """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
     _numbers: dict[Key, dict[int, None]] = field(default_factory=dict)
     """The arrival numbers of each client's requests, as an ordered set."""
     _refused: dict[Key, None] = field(default_factory=dict)
-    """The clients whose wait has timed out, oldest first."""
+    """The clients whose publish or ping has timed out, oldest first."""
     _bytes: int = 0
     _count: int = 0
     """The arrival number of the latest request."""
@@ -71,23 +76,23 @@ class EarlyRequests:
         *,
         retry: Callable[[], None],
         refuse: Callable[[], None],
-        is_close: bool = False,
+        always_waits: bool = False,
         channel: str = "",
     ) -> None:
         """Buffer a request. Call `retry` when its client is registered, or `refuse` when the wait times out.
 
-        `refuse` is called immediately if the buffer is full, or if the client has timed out before and the request is
-        not a close.
+        `refuse` is called immediately if the buffer is full, or if the client has timed out before. A request with
+        `always_waits` is not affected by the timeouts of other requests, and its own timeout affects no others.
         """
         size = payload_bytes + REQUEST_BYTES
-        may_wait = is_close or key not in self._refused
+        may_wait = always_waits or key in self.connecting or key not in self._refused
         if not may_wait or self._bytes + size > HELD_MAX_BYTES:
             refuse()
             return
 
         self._count += 1
         due_ns = self.shell.monotonic_ns() + CONNECT_WAIT_NS
-        self._held[self._count] = _HeldRequest(key, size, due_ns, retry, refuse, channel)
+        self._held[self._count] = _HeldRequest(key, size, due_ns, retry, refuse, channel, always_waits)
         self._numbers.setdefault(key, {})[self._count] = None
         self._bytes += size
         self._start_timer()
@@ -112,11 +117,7 @@ class EarlyRequests:
         """
         numbers = [number for number, held in self._held.items() if held.channel == channel]
         for number in numbers:
-            held = self._take(number)
-            del self._numbers[held.key][number]
-            if not self._numbers[held.key]:
-                del self._numbers[held.key]
-            held.retry()
+            self._take_one(number).retry()
 
     @property
     def is_holding(self) -> bool:
@@ -136,6 +137,14 @@ class EarlyRequests:
         self._bytes -= held.size
         return held
 
+    def _take_one(self, number: int) -> _HeldRequest:
+        """Remove a request, and leave the other requests of its client waiting."""
+        held = self._take(number)
+        del self._numbers[held.key][number]
+        if not self._numbers[held.key]:
+            del self._numbers[held.key]
+        return held
+
     def _start_timer(self) -> None:
         """Set the timer for the oldest request, which is the first to time out, unless a timer is set."""
         if self._timer is None and self._held:
@@ -144,15 +153,21 @@ class EarlyRequests:
             self._timer = self.shell.call_later(delay_ns / 1e9, self._expire)
 
     def _expire(self) -> None:
-        """Refuse the requests of each client whose oldest one has timed out, and remember those clients."""
+        """Refuse the requests that have timed out. After a publish or ping, remember its client as having timed out."""
         self._timer = None
         now_ns = self.shell.monotonic_ns()
         late: list[_HeldRequest] = []
         while self._held:
-            oldest = next(iter(self._held.values()))
+            number, oldest = next(iter(self._held.items()))
             if oldest.due_ns > now_ns:
                 break
-            late += map(self._take, self._numbers.pop(oldest.key))  # the client's later requests fail with it
+            if oldest.always_waits or oldest.key in self.connecting:
+                late.append(self._take_one(number))
+                continue
+
+            # The client's later publishes and pings fail with it, so that no immediate refusal overtakes theirs.
+            failing = [later for later in self._numbers[oldest.key] if not self._held[later].always_waits]
+            late += map(self._take_one, failing)
             if len(oldest.key) <= REFUSED_KEY_MAX:
                 self._refused[oldest.key] = None
             if len(self._refused) > REFUSED_MAX:

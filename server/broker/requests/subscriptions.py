@@ -168,6 +168,7 @@ class Subscriptions:
                 len(message.payload),
                 retry=lambda: self.subscribe(later, self.wall_ns()),
                 refuse=lambda: self._refuse_early(message, request),
+                always_waits=True,
                 channel=request.subject,
             )
             return

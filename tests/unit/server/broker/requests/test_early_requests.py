@@ -21,15 +21,15 @@ class Room(BareShell):
     def __init__(self) -> None:
         super().__init__()
         self.events: list[str] = []
-        self.early = EarlyRequests(self.shell)
+        self.early = EarlyRequests(self.shell, connecting=())
 
-    def hold(self, name: str, key: str | bytes, size: int = 0, *, is_close: bool = False) -> None:
+    def hold(self, name: str, key: str | bytes, size: int = 0, *, always_waits: bool = False) -> None:
         self.early.hold(
             key,
             size,
             retry=lambda: self.events.append(f"{name} goes on"),
             refuse=lambda: self.events.append(f"{name} is refused"),
-            is_close=is_close,
+            always_waits=always_waits,
         )
 
     def take(self) -> list[str]:
@@ -59,7 +59,7 @@ def test_requests_that_arrive_before_their_client_connects_are_processed_in_orde
 
 @pytest.mark.spec("O473")
 def test_request_of_an_unknown_client_is_refused_after_waiting_one_second_for_its_connect(room):
-    """Later requests of the same client, except for a close, are then refused without waiting."""
+    """Later publishes and pings of the same client are then refused without waiting."""
     room.hold("a", "a")
     room.loop.move(0.5)
     room.hold("b", "b")
@@ -69,7 +69,7 @@ def test_request_of_an_unknown_client_is_refused_after_waiting_one_second_for_it
     assert room.take() == ["a is refused"]
     room.hold("late", "a")
     assert room.take() == ["late is refused"]
-    room.hold("close", "a", is_close=True)
+    room.hold("close", "a", always_waits=True)
     room.early.registered("b", b"")
     assert room.take() == ["b goes on"]
     room.loop.move(1)

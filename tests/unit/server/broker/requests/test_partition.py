@@ -190,6 +190,56 @@ def test_subscribe_without_a_connect_is_refused_after_a_second(leader):
     assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == responses.INVALID_SUBSCRIPTION_REQUEST
 
 
+def request_by_client_id(client: Client, kind: str) -> bytes:
+    """Return a request that does not identify its connection. Clients of protocol 0 publish in this way."""
+    if kind == "subscribe":
+        return client.subscribe_bytes("foo", "in")
+    if kind == "close":
+        return client.close_bytes()
+    payload = pb.PubMsg(clientID="me", guid="g", subject="foo").SerializeToString()
+    return client.leader.message(f"_STAN.pub.{CLUSTER_ID}.foo", payload, "r.pub")
+
+
+@pytest.mark.spec("O1435")
+@pytest.mark.parametrize("earlier", ["subscribe", "close", "publish"])
+@pytest.mark.parametrize("gap_s", [0.9, 1.1], ids=["still waiting", "timed out"])
+@pytest.mark.parametrize(
+    ("kind", "reply", "response"),
+    [
+        ("subscribe", "r.sub.in", pb.SubscriptionResponse),
+        ("close", "r.close.me", pb.CloseResponse),
+        ("publish", "r.pub", pb.PubAck),
+    ],
+)
+def test_timeout_of_an_earlier_connection_does_not_fail_the_next_one(leader, earlier, gap_s, kind, reply, response):
+    """Another server has answered the new connection's connect, which this one is slow to apply."""
+    leader.feed(request_by_client_id(Client(leader, "me"), earlier))
+    leader.loop.move(gap_s)
+    client = Client(leader, "me", "hb.new")
+    leader.log.is_applying_at_once = False
+    leader.feed(client.connect_bytes() + request_by_client_id(client, kind))
+    leader.loop.move(0.2)
+    assert len(leader.take()) == 1  # the refusal of the earlier request
+
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert leader.answer(reply, response).error == ""
+
+
+@pytest.mark.spec("O1435")
+@pytest.mark.parametrize("earlier", ["subscribe", "close", "publish"])
+@pytest.mark.parametrize("gap_s", [0.9, 1.1], ids=["still waiting", "timed out"])
+def test_subscribe_may_overtake_its_connect_despite_a_timeout_of_an_earlier_connection(leader, earlier, gap_s):
+    leader.feed(request_by_client_id(Client(leader, "me"), earlier))
+    leader.loop.move(gap_s)
+    client = Client(leader, "me", "hb.new")
+    leader.feed(client.subscribe_bytes("foo", "new"))
+    leader.loop.move(0.2)
+    assert client.connect().error == ""
+    assert leader.answer("r.sub.new", pb.SubscriptionResponse).error == ""
+
+
 @pytest.mark.spec("B141")
 def test_close_before_the_connect_is_applied_leaves_no_client(leader):
     """The client can close that early because another server has answered its connect."""
