@@ -9,22 +9,14 @@ from pathlib import Path
 import pytest
 
 from server.admin.access import data_requests, retries
-from server.admin.access.connection import ClusterAddress
-from server.admin.access.data_requests import DataLink, run_linked
 from server.nats.link import Link
 from server.protocol import stan_pb2 as pb
-from server.protocol.data_requests import ReadServer
 from tests.support.clients.jetstream import Application, configure, jetstream_in
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import Terminal
 from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
-
-
-async def know_each_other(data: DataLink) -> bool:
-    servers = await data.gather(ReadServer(), 0.1)
-    return [{server.group, *server.known_groups} for server in servers] == [{"eu", "us"}] * 2
 
 
 @pytest.fixture(scope="module")
@@ -42,8 +34,6 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
     in_eu = '"*.eu" {}, "*.plain" {}, "*.dead" {}, "shop.eu" { max_deliveries: 3, dead_letters: "shop.dead" }'
     in_us = '"*.us" {}, full { max_msgs: 2, refuse_when_full: true }'
     with jetstream_in(directory) as nats, group("eu", in_eu), group("us", in_us):
-        # Until the groups know of each other, a command overlooks one that misses its short round of discovery.
-        wait_until(lambda: run_linked(ClusterAddress(server=nats.url), know_each_other), "both groups", timeout_s=60)
         yield Application(nats.url)
 
 
@@ -59,12 +49,13 @@ def fill(app: Application, channels: Sequence[str], durables: Sequence[tuple[str
 
     async def run() -> None:
         async with await RawClient.connect(app.url, "filler") as client:
-            await asyncio.gather(*(client.publish(channel, b"x") for channel in channels for _ in range(2)))
+            acks = await asyncio.gather(*(client.publish(channel, b"x") for channel in channels for _ in range(2)))
+            assert {ack.error for ack in acks} == {""}
         for client_id, name in durables:
             async with await RawClient.connect(app.url, client_id) as client:
                 for channel in channels:
-                    await client.subscribe(channel, durable_name=name, start=pb.First, auto_ack=False)
-                await client.close()
+                    durable = await client.subscribe(channel, durable_name=name, start=pb.First, auto_ack=False)
+                    assert durable.error == ""
 
     asyncio.run(run())
 
