@@ -1,6 +1,8 @@
 """The output of `stan-admin` for terminals, pipes and programs."""
 
+import io
 import json
+from contextlib import redirect_stdout
 from dataclasses import dataclass
 
 import pytest
@@ -39,6 +41,22 @@ def test_exactly_the_unprintable_characters_are_escaped(rest, capsys):
     printed = capsys.readouterr().out
     assert json.loads(printed) == texts
     assert [line.isprintable() for line in printed.split("\n")[1:-2]] == [True] * len(texts)
+
+
+@pytest.mark.spec("O1438")
+@pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252", "utf-8", "UTF8"])
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_json_is_valid_utf8_in_every_locale(encoding, is_streamed):
+    names = ["Zoë", "日本語", "\U0001f600"]
+    printed = io.BytesIO()
+    with redirect_stdout(io.TextIOWrapper(printed, encoding, "backslashreplace")):
+        if is_streamed:
+            show_each(names)
+        else:
+            show(names, as_json=True, render=lambda: "unused")
+        text = printed.getvalue().decode()
+    assert json.loads(text) == names
+    assert ("Zoë" in text) == encoding.lower().startswith("utf")
 
 
 def test_piped_output_has_whole_names_however_long(capsys):
