@@ -55,7 +55,7 @@ class Responder(Enum):
     HEALTH = auto()
     CHILD = auto()
     REDIRECT = auto()
-    """The path is not canonical. The route has the canonical path, percent-encoded (O313)."""
+    """The path is not canonical. The route has the canonical path, percent-encoded (O313), or a relative one."""
     EXTERNAL = auto()
     """The path would belong to the NATS server, but that server is external and is not proxied (O304)."""
 
@@ -95,6 +95,9 @@ def route(target: str, *, base_path: str, has_child: bool) -> Route | None:
     canonical = _canonical(path)
     if canonical != path:
         return Route(Responder.REDIRECT, quote(canonical, safe="/$&+,:;=@", errors="surrogateescape"), query)
+    if raw_path == CONSOLE + "/":
+        # The page's links are relative to the path without the slash. A relative redirect keeps a proxy's prefix.
+        return Route(Responder.REDIRECT, "../console", query)
     own = _own_responder(path, query, base_path=base_path, has_child=has_child)
     if own is not None:
         return Route(own, path, query)

@@ -15,6 +15,8 @@ WEB_DIRECTORY: Final = Path(__file__).with_name("web")
 
 SCRIPTS: Final = (
     "text.js",
+    "place.js",
+    "keyboard.js",
     "chart.js",
     "table.js",
     "leader.js",

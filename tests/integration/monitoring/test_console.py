@@ -244,7 +244,7 @@ async def test_console_shows_a_stuck_consumers_message_and_a_command_that_skips_
             await page.until("document.body.dataset.view", "overview".__eq__)
             await rows(page, "consumers", 1)
             await stuck.wait_until(lambda: stuck.sequences.count(2) > 1)
-            await page.run("consumers.querySelector('tbody button').click()")
+            await page.run("consumers.querySelector('tbody a').click()")
             await page.until(shown, lambda text: "0000  ff 00 ff" in text and "first 16 KiB" in text)
             await page.run("start.value = '2001-01-01 08:30', go.click()")
             await page.until(shown, lambda text: text.startswith("Message 1") and "skip" not in text)
@@ -396,7 +396,7 @@ async def test_console_is_accessible(chromium: Browser, scheme: str, width: int)
             reached.append(index)
             await page.press("Tab")
         assert reached == await page.run(REACHABLE)
-        await page.run("document.querySelector('#channels tbody button').focus()")
+        await page.run("document.querySelector('#channels tbody a').focus()")
         await page.press("Enter")
         await page.until("document.activeElement.innerText", 'Channel "audit"'.__eq__)
 
@@ -430,8 +430,8 @@ async def behind_a_password(url: str) -> AsyncIterator[str]:
     async def forward(request: web.Request) -> web.StreamResponse:
         if request.headers.get("Authorization") != f"Basic {b64encode(b'user:password').decode()}":
             return web.Response(status=401, headers={"WWW-Authenticate": 'Basic realm="console"'})
-        async with session.get(origin + request.raw_path.removeprefix("/stan")) as answer:
-            headers = {name: value for name, value in answer.headers.items() if name.startswith("Content-")}
+        async with session.get(origin + request.raw_path.removeprefix("/stan"), allow_redirects=False) as answer:
+            headers = {name: text for name, text in answer.headers.items() if name.startswith(("Content-", "Location"))}
             response = web.StreamResponse(status=answer.status, headers=headers)
             with suppress(ConnectionError):
                 await response.prepare(request)

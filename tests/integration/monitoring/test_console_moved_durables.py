@@ -60,7 +60,7 @@ async def test_moved_durable_is_a_problem_only_while_its_consumer_is_missing(ser
         metrics = (await asyncio.to_thread(fetch, f"{server.monitoring_url}/metrics")).text.splitlines()
         assert {line.split()[-1] for line in metrics if line.startswith("stan_subscription_")} == {"0"}
 
-        await page.run("consumers.querySelector('tbody button').click()")
+        await page.run("consumers.querySelector('tbody a').click()")
         facts = await page.until(FACTS, lambda found: "State" in found)
         assert (facts["State"], facts["Moved to"], facts["Lag"]) == ("moved", "orders/invoices", "0")
 

@@ -58,7 +58,7 @@ async def test_console_names_the_durable_that_keeps_a_channel_full_and_a_command
         listed = await asyncio.to_thread(in_process, "subs", "ls", "--monitor", follower.monitoring_url)
         assert [line.split()[-1] for line in listed.out.splitlines()[1:]] == ["offline", "active", "standby"]
 
-        await page.run("consumers.querySelector('tbody tr:last-child button').click()")
+        await page.run("consumers.querySelector('tbody tr:last-child a').click()")
         assert {row[0] for row in await rows(page, "members", 2)} == {"first (active)", "second (standby)"}
         facts = await page.run(FACTS)
         assert facts["Held back by"] == f'durable "{abandoned}" of client "first" (offline)'
@@ -92,7 +92,7 @@ async def test_console_charts_a_draining_backlog_and_links_the_running_nodes(clu
             for _ in range(5):
                 assert (await client.publish("jobs", b"job")).error == ""
             await rows(page, "consumers", 1)
-            await page.run("consumers.querySelector('tbody button').click()")
+            await page.run("consumers.querySelector('tbody a').click()")
             await page.until(UNFINISHED, "5".__eq__)
             jobs.ack(2)
             await page.until(UNFINISHED, "4".__eq__)

@@ -32,8 +32,8 @@ const NODE_COLUMNS = [
 
 const COPY_COLUMNS = [
   {
-    title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel, isSelectable: true,
-    below: (one) => `${one.direction} ${one.stream}`,
+    title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel,
+    view: ({ channel }) => ({ channel }), below: (one) => `${one.direction} ${one.stream}`,
   },
   { title: "Type", kind: "state", text: copyType, sortKey: copyType, isWideOnly: true },
   { title: "Stream", kind: "name", text: (one) => one.stream, sortKey: (one) => one.stream, isWideOnly: true },
@@ -49,7 +49,10 @@ const COPY_COLUMNS = [
 ]
 
 const MOVE_COLUMNS = [
-  { title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel, isSelectable: true },
+  {
+    title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel,
+    view: ({ channel }) => ({ channel }),
+  },
   { title: "From", kind: "name", text: (one) => one.from, sortKey: (one) => one.from },
   { title: "To", kind: "name", text: (one) => one.to, sortKey: (one) => one.to },
   { title: "Phase", kind: "phrase", text: (one) => one.phase, sortKey: (one) => one.phase },
@@ -95,10 +98,10 @@ function readNodes(event) {
 }
 
 class ClusterTables {
-  constructor(onSelect) {
-    this.nodes = new Table(byId("nodes"), NODE_COLUMNS, { sort: 0, onSelect })
-    this.copies = new Table(byId("copies"), COPY_COLUMNS, { sort: 5, onSelect })
-    this.moves = new Table(byId("moves"), MOVE_COLUMNS, { sort: 0, onSelect })
+  constructor() {
+    this.nodes = new Table(byId("nodes"), NODE_COLUMNS, { sort: 0 })
+    this.copies = new Table(byId("copies"), COPY_COLUMNS, { sort: 5 })
+    this.moves = new Table(byId("moves"), MOVE_COLUMNS, { sort: 0 })
   }
 
   show(event) {

@@ -23,10 +23,6 @@ function nextRetry({ retry_in_s: seconds, is_in_progress: isInProgress }) {
   return isInProgress ? "in progress" : seconds ? `in ${duration(seconds)}` : ""
 }
 
-function openView(query) {
-  location.hash = new URLSearchParams(query)
-}
-
 function channelFacts({ msgs, bytes: size, first_seq: first, last_seq: last, limits, settings = {}, holder }) {
   const limit = (value, format) => (value ? format(value) : "unlimited")
   const state = (isOn) => (isOn ? "on" : "off")
@@ -50,7 +46,7 @@ function channelFacts({ msgs, bytes: size, first_seq: first, last_seq: last, lim
 }
 
 class Details {
-  // `onChange` is called when another view is opened.
+  // `onChange` is called when the URL leads to another place.
   constructor(onChange) {
     this.query = {}
     this.browser = new MessageBrowser()
@@ -59,19 +55,21 @@ class Details {
     const onSelect = (seq) => this.browser.load({ seq }).then(() => byId("messages").scrollIntoView())
     this.members = new Table(byId("members"), MEMBER_COLUMNS, { sort: 1 })
     this.pending = new Table(byId("pending"), PENDING_COLUMNS, { sort: 0, onSelect })
-    addEventListener("hashchange", () => {
-      this.open()
+    place.onChange(() => {
+      if (linkTo(place.view) !== this.viewLink) this.open()
       onChange()
     })
     this.open()
   }
 
   async open() {
-    const query = this.query = Object.fromEntries(new URLSearchParams(location.hash.slice(1)))
+    const query = this.query = place.view
+    this.viewLink = linkTo(query)
     const isConsumer = "consumer" in query || "name" in query
     document.body.dataset.view = query.channel ? (isConsumer ? "consumer" : "channel") : "overview"
     banner.restrict(query.channel, isConsumer ? Number(query.consumer ?? -1) : 0)
-    if (!query.channel) return
+    if (!query.channel) return pageTitle.setView()
+    byId("to-overview").href = place.overviewLink
     this.browser.clear(query.channel, isConsumer ? 1 : PAGE_MESSAGES)
     this.backlog.clear()
     this.show({})
@@ -93,9 +91,10 @@ class Details {
     const { channel } = this.query
     if (consumer) banner.restrict(channel, this.query.consumer = consumer.id)
     setText(byId("details-title"), `Channel "${channel}"${consumer ? `, ${consumer.title}` : ""}`)
+    pageTitle.setView(consumer?.title ?? this.query.name ?? this.query.consumer, channel)
     for (const [id, name] of [["to-channel", channel], ["to-dead-letters", deadLetters]]) {
       byId(id).hidden = !name
-      byId(id).href = `#${new URLSearchParams({ channel: name })}`
+      byId(id).href = linkTo({ channel: name })
     }
     const isFollower = consumer?.member_count && consumer.no_progress_s === null
     const note = isFollower ? "The leader's rates, ages and deliveries are unavailable." : ""

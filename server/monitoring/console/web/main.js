@@ -14,17 +14,17 @@ let announceTimer = 0
 
 const onSelect = (name) => {
   search.value = `"${printable(name)}"`
-  find()
+  changeFilter()
   search.focus()
   search.scrollIntoView() // the results are below the field
 }
 const banner = new Banner()
-const details = new Details(() => showChannels())
-const clusterTables = new ClusterTables(onSelect)
+const details = new Details(() => showPlace())
+const clusterTables = new ClusterTables()
 const disk = new Disk()
 const tables = {
-  channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3, onSelect }),
-  consumers: new Table(byId("consumers"), CONSUMER_COLUMNS, { sort: 4, onSelect }),
+  channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3 }),
+  consumers: new Table(byId("consumers"), CONSUMER_COLUMNS, { sort: 4 }),
   clients: new Table(byId("clients"), CLIENT_COLUMNS, { sort: 2, onSelect }),
 }
 const channels = new Scan("channelsz?subs=1&progress=1&", "channels", {
@@ -81,6 +81,18 @@ function showClients() {
   setText(byId("clients-note"), overview.isServing ? clients.note : "Publish rates are unavailable.")
 }
 
+// Another filter makes other lists, which start at their first pages.
+function changeFilter() {
+  const firstPages = Object.values(tables).map((table) => [table.pageParameter, ""])
+  place.set({ filter: search.value, ...Object.fromEntries(firstPages) })
+  find()
+}
+
+function showPlace() {
+  search.value = place.get("filter")
+  find()
+}
+
 function find() {
   showChannels()
   showClients()
@@ -89,12 +101,13 @@ function find() {
 }
 
 // Updates the result counts. Screen readers announce them, so this is debounced and runs only after a search.
+// It repeats until the lists are complete, because the filter can come from the URL before any data.
 function announceResults() {
   const counts = [["channel", tables.channels], ["consumer", tables.consumers], ["client", tables.clients]]
-  setText(
-    byId("found"),
-    search.value.trim() ? counts.map(([noun, table]) => plural(table.items.length, noun)).join(", ") : "",
-  )
+  const isLoading = !channels.round || !clients.round
+  const text = isLoading ? "Loading…" : counts.map(([noun, table]) => plural(table.items.length, noun)).join(", ")
+  setText(byId("found"), search.value.trim() ? text : "")
+  if (isLoading) announceTimer = setTimeout(announceResults, ANNOUNCE_MS)
 }
 
 // `alert` replaces "Live". It says why the page is not connected, or that the node knows of nobody who serves clients.
@@ -170,7 +183,10 @@ async function stayConnected() {
   }
 }
 
-search.addEventListener("input", find)
+search.addEventListener("input", changeFilter)
+search.value = place.get("filter")
+announceResults()
+startKeyboard()
 const shouldPoll = () => isLive && !document.hidden
 stayConnected()
 channels.run(shouldPoll)

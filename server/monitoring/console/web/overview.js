@@ -73,7 +73,7 @@ class Overview {
     const node = event.node_id ? `${role}${event.node_id}` : event.state.toLowerCase()
     setText(byId("cluster"), `${event.cluster_id}${group}`)
     setText(byId("node"), `${node}, version ${event.version}, up ${event.uptime}`)
-    setTitle(document, [event.cluster_id, event.cluster_group, event.node_id].filter(Boolean).join(" "))
+    pageTitle.setServer([event.cluster_id, event.cluster_group, event.node_id].filter(Boolean).join(" "))
     setText(byId("writes-title"), `Journal write${event.node_id ? ` on node ${printable(event.node_id)}` : ""}, ms`)
     this.serverId = event.server_id
     this.isServing = event.pending != null

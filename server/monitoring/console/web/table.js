@@ -7,17 +7,19 @@ class Table {
   // is truncated if it does not fit, `phrase`, which wraps between words, `number` or `state`.
   // Narrow screens hide the columns with `isWideOnly`, and show a column's `below` text as a second line instead.
   // Each item has a unique `key`. `onSelect` receives the name that the user clicks in a column with `isSelectable`.
-  // A click in a column with `view` opens the view that this function returns for the item.
+  // A column with `view` links to the view that this function returns for the item.
   // A column with `link` links to the URL that this function returns, unless that is empty.
+  // The sort order and the page are in the URL, as in `channels.sort=-size&channels.page=4`. `sort` is the default.
   constructor(section, columns, { sort, onSelect }) {
     this.columns = columns
     this.onSelect = onSelect
     this.items = []
     this.isRead = false
-    this.page = 0
     this.rows = new Map()
-    this.column = columns[sort]
-    this.isDescending = this.column.kind === "number"
+    this.defaultColumn = columns[sort]
+    this.sortParameter = `${section.id}.sort`
+    this.pageParameter = `${section.id}.page`
+    place.onChange(() => this.draw())
 
     const title = section.querySelector("h2")
     this.range = createElement("span")
@@ -52,24 +54,35 @@ class Table {
   }
 
   changePage(step) {
-    this.page += step
+    const page = Math.min(Math.max(this.page + step, 0), this.lastPage)
+    if (page === this.page) return
+    place.set({ [this.pageParameter]: page ? page + 1 : "" })
     this.draw()
   }
 
   sort(column) {
-    this.isDescending = column === this.column ? !this.isDescending : column.kind === "number"
-    this.column = column
-    this.page = 0
+    const isDescending = column === this.column ? !this.isDescending : column.kind === "number"
+    place.set({ [this.sortParameter]: `${isDescending ? "-" : ""}${urlName(column)}`, [this.pageParameter]: "" })
     this.draw()
   }
 
+  // Takes the sort order and the page from the URL. A page beyond the end stays in the URL while the last page is
+  // shown, because the list may still be loading.
+  readPlace() {
+    const order = place.get(this.sortParameter).toLowerCase()
+    const column = this.columns.find((one) => urlName(one) === order.replace(/^-/, ""))
+    this.column = column ?? this.defaultColumn
+    this.isDescending = column ? order.startsWith("-") : this.column.kind === "number"
+    this.lastPage = Math.max(Math.ceil(this.items.length / ROWS) - 1, 0)
+    this.page = Math.min(Math.max(place.getNumber(this.pageParameter) - 1, 0), this.lastPage)
+  }
+
   draw() {
+    this.readPlace()
     const { sortKey } = this.column
     const sign = this.isDescending ? -1 : 1
     const order = (one, other) => (one < other ? -1 : one > other ? 1 : 0)
     this.items.sort((one, other) => sign * order(sortKey(one) ?? -1, sortKey(other) ?? -1) || order(one.key, other.key))
-    const last = Math.max(Math.ceil(this.items.length / ROWS) - 1, 0)
-    this.page = Math.min(Math.max(this.page, 0), last)
     const first = this.page * ROWS
     const shown = this.shown = this.items.slice(first, first + ROWS)
     this.drawRows(shown)
@@ -82,8 +95,8 @@ class Table {
     const range = `${integer(first + 1)}–${integer(first + shown.length)} of ${integer(this.items.length)}`
     setText(this.range, shown.length ? range : "")
     this.previous.setAttribute("aria-disabled", String(this.page === 0)) // `disabled` would lose the focus
-    this.next.setAttribute("aria-disabled", String(this.page === last))
-    this.previous.hidden = this.next.hidden = last === 0
+    this.next.setAttribute("aria-disabled", String(this.page === this.lastPage))
+    this.previous.hidden = this.next.hidden = this.lastPage === 0
     this.empty.hidden = shown.length > 0 || !this.isRead
   }
 
@@ -107,9 +120,9 @@ class Table {
       const cell = createElement(index ? "td" : "th", style(column))
       if (!index) cell.scope = "row"
       if (column.kind !== "name") return { cell, value: cell }
-      const select = () => (column.view ? openView(column.view(row.item)) : this.onSelect(column.text(row.item)))
-      const tag = column.link ? "a" : "span"
-      const value = column.isSelectable || column.view ? createButton("", select) : createElement(tag)
+      const select = () => this.onSelect(column.text(row.item))
+      const tag = column.link || column.view ? "a" : "span"
+      const value = column.isSelectable ? createButton("", select) : createElement(tag)
       const below = column.below && createElement("small", "narrow")
       cell.append(createElement("div", "truncated", value, below ?? ""))
       return { cell, value, below }
@@ -125,7 +138,8 @@ class Table {
       const text = column.text(item) ?? ""
       setText(value, text)
       if (column.kind === "name") setTitle(cell, text)
-      if (column.link?.(item)) value.href = column.link(item)
+      const href = column.view ? linkTo(column.view(item)) : column.link?.(item)
+      if (href) value.href = href
       else if (column.link) value.removeAttribute("href")
       if (below) {
         setText(below, column.below(item))
@@ -134,6 +148,11 @@ class Table {
       if (column.isAlert) cell.classList.toggle("alert", column.isAlert(item))
     })
   }
+}
+
+// Returns a column's name in the URL, such as `in_per_s` for "In/s".
+function urlName({ title }) {
+  return title.toLowerCase().replace("/", " per ").replaceAll(" ", "_")
 }
 
 function style({ kind, isWideOnly }) {

@@ -19,7 +19,7 @@ from server.monitoring.routes import Responder, Route, asks_leader, normalize_ba
         ("/%73treaming/serverz", Route(Responder.STREAMING, "/streaming/serverz", "")),
         ("/streaming/console?x", Route(Responder.CONSOLE, "/streaming/console", "x")),
         ("/streaming/events", Route(Responder.EVENTS, "/streaming/events", "")),
-        ("/streaming/console/", Route(Responder.STREAMING, "/streaming/console/", "")),
+        ("/streaming/console/", Route(Responder.REDIRECT, "../console", "")),
         ("/metrics?x", Route(Responder.METRICS, "/metrics", "x")),
         ("/healthz?kind=live", Route(Responder.HEALTH, "/healthz", "kind=live")),
         ("/healthz?kind=", Route(Responder.HEALTH, "/healthz", "kind=")),
