@@ -1,4 +1,4 @@
-"""Searches the payloads of a channel for literal bytes, one bounded step at a time (O993).
+"""Searches the payloads of a channel for a pattern, one bounded step at a time (O993).
 
 Nothing is kept between two steps, so any node can run the next one, and a search is cancelled by not running it.
 
@@ -10,7 +10,7 @@ hold the GIL for longer than a time slice.
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from store.entries import block
 from store.entries.message import payload
@@ -33,11 +33,33 @@ SLICE_MESSAGES: Final = 128
 """The number of a block's messages that are compared between two readings of the clock."""
 
 
+class PayloadPattern(Protocol):
+    """Decides which payloads a search returns."""
+
+    def may_be_in(self, data: bytes) -> bool:
+        """Return False only if no payload in `data`, a whole block or message, can match."""
+
+    def is_in(self, payload: bytes) -> bool: ...
+
+
 @dataclass(frozen=True, slots=True)
-class PayloadQuery:
-    """The bytes to find, and the limits of one step's matches. The first match may exceed `max_bytes`."""
+class LiteralBytes:
+    """A `PayloadPattern` that matches exactly these bytes."""
 
     text: bytes
+
+    def may_be_in(self, data: bytes) -> bool:
+        return self.text in data
+
+    def is_in(self, payload: bytes) -> bool:
+        return self.text in payload
+
+
+@dataclass(frozen=True, slots=True)
+class PayloadQuery:
+    """The pattern to find, and the limits of one step's matches. The first match may exceed `max_bytes`."""
+
+    pattern: PayloadPattern
     seqs: range
     max_count: int
     max_bytes: int
@@ -128,19 +150,20 @@ class SearchStep:
 
     def _search(self, first_seq: int, data: bytes) -> Iterator[None]:
         """Search the block `data`, which begins at `first_seq`, from `next` on. Yield wherever the step may pause."""
-        text = self._query.text
+        pattern = self._query.pattern
         end = min(first_seq + block.count(data), self._query.seqs.stop)
         if block.is_lost(data):
             self._skip_to(end)
             return
 
         # A hit in the whole block is only a candidate: it may be in another field, or span two messages.
-        if text in data:
+        if pattern.may_be_in(data):
             messages = block.split(data)
             for start in range(self.next, end, SLICE_MESSAGES):
                 stop = min(start + SLICE_MESSAGES, end)
-                for seq, message in enumerate(messages[start - first_seq : stop - first_seq], start):
-                    if text in message and text in payload(message):
+                part = messages[start - first_seq : stop - first_seq]
+                for seq, message in enumerate(part, start):
+                    if pattern.may_be_in(message) and pattern.is_in(payload(message)):
                         self._add(seq, message)
                         if self._is_over:
                             return

@@ -15,6 +15,7 @@ WEB_DIRECTORY: Final = Path(__file__).with_name("web")
 
 SCRIPTS: Final = (
     "text.js",
+    "time.js",
     "place.js",
     "keyboard.js",
     "chart.js",
@@ -27,6 +28,8 @@ SCRIPTS: Final = (
     "disk.js",
     "problems.js",
     "overview.js",
+    "payload.js",
+    "search.js",
     "messages.js",
     "details.js",
     "main.js",

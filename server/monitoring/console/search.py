@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 from server.clock import monotonic_ns
 from server.monitoring import routes
 from server.monitoring.console.details import HEADERS, PAGE_MESSAGES, PAYLOAD_MAX_BYTES, Document, message_document
+from server.monitoring.console.matching import DisplayedText
 from server.monitoring.response import EndpointResponse
 from server.monitoring.source import MonitoringSource
 from server.protocol.data_api import SEARCH_MAX_BYTES
@@ -60,7 +61,8 @@ class Searches:
         if store.state.is_incomplete or end > channel.deliverable_seq:
             return {"error": "This node does not have all of these messages. Search on the leader's console."}
         seqs = range(max(first, channel.first_seq), end + 1)
-        step = SearchStep(store.reads, channel, PayloadQuery(text, seqs, count, PAGE_MESSAGES * PAYLOAD_MAX_BYTES))
+        pattern = DisplayedText(text.decode(errors="replace"))
+        step = SearchStep(store.reads, channel, PayloadQuery(pattern, seqs, count, PAGE_MESSAGES * PAYLOAD_MAX_BYTES))
         await _run(step)
         messages = []
         unreadable = [] if step.damage is None else [(step.first, step.next - 1)]

@@ -14,7 +14,7 @@ from store.lmdb.reading.check import check_file
 from store.lmdb.writing import deletion
 from store.lmdb.writing.transaction import Patch
 from store.persistence.loads import LoadUse
-from store.persistence.search import PayloadQuery, SearchStep
+from store.persistence.search import LiteralBytes, PayloadQuery, SearchStep
 from tests.support.stores.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
 from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SIZES, Pair
@@ -137,7 +137,9 @@ def search(pair, text, first=1, meanwhile=lambda: None):
     steps = []
     while first <= pair.channel.last_seq:
         step = SearchStep(
-            pair.store.reads, pair.channel, PayloadQuery(text, range(first, pair.channel.last_seq + 1), 99, 10**6)
+            pair.store.reads,
+            pair.channel,
+            PayloadQuery(LiteralBytes(text), range(first, pair.channel.last_seq + 1), 99, 10**6),
         )
         for _ in step.run(lambda: 0):
             meanwhile()

@@ -120,5 +120,6 @@ class Details {
     // Nothing points to the messages of a late or unresponsive consumer, so there is no reason to offer to skip them.
     const offersSkip = consumer && activity.state !== "late_acks" && !activity.unresponsive_client
     this.browser.setPending(offersSkip ? consumer.pending : [])
+    this.browser.setStored(reply)
   }
 }

@@ -1,20 +1,7 @@
-// Browses and searches a channel's stored messages. Payloads are untrusted input, and are only ever inserted as text.
+// Lists a channel's stored messages, or a search's matches. Payloads are untrusted, and are only ever inserted as text.
 
 const LOADING_RETRY_MS = 100
 const LOADING_RETRIES = 100
-const NARROW = matchMedia("(max-width: 44rem)")
-const INDENT_MAX = 20
-const RANGES_MAX = 5
-const UNIT_MS = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1000 }
-const TIME_FORMS = "a time such as 2026-01-31 08:30 (local, or UTC with Z), now, or how long ago, such as 90m"
-
-// Returns the Unix time in milliseconds, or NaN.
-function parseTime(text) {
-  if (/^\d{4}-\d\d-\d\d/.test(text)) return Date.parse(text.length === 10 ? `${text}T00:00` : text)
-  if (!/^-?(\d+(\.\d+)?[dhms])+$/.test(text)) return NaN
-  const parts = [...text.matchAll(/([\d.]+)(\w)/g)]
-  return Math.round(parts.reduce((time, [, number, unit]) => time - number * UNIT_MS[unit], Date.now()))
-}
 
 async function readConsole(path, query, headers = {}) {
   const url = `console/${path}?${new URLSearchParams(query)}`
@@ -26,180 +13,251 @@ async function readConsole(path, query, headers = {}) {
   }
 }
 
-function asHex(data) {
-  const hex = (number, digits) => number.toString(16).padStart(digits, "0")
-  const width = NARROW.matches ? 8 : 16
-  const lines = []
-  for (let at = 0; at < data.length; at += width) {
-    const row = [...data.subarray(at, at + width)]
-    const letters = row.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : ".")).join("")
-    lines.push(`${hex(at, 4)}  ${row.map((byte) => hex(byte, 2)).join(" ").padEnd(3 * width)} ${letters}`)
-  }
-  return lines.join("\n")
-}
-
-// Indents the original tokens, because JSON.stringify would round large numbers and drop duplicate keys.
-function asJson(text) {
-  JSON.parse(text)
-  let depth = 0
-  const newline = () => `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`
-  return text.replace(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]|\s+/gs, (token) => {
-    const opens = token === "{" || token === "["
-    const closes = token === "}" || token === "]"
-    depth += opens - closes
-    if (opens || token === ",") return token + newline()
-    return closes ? newline() + token : token === ":" ? ": " : token.trim()
-  })
-}
-
-// Returns the payload in `format`, and the format used: invalid JSON falls back to text, and invalid UTF-8 to hex.
-function formatPayload(data, format, isCut) {
-  if (format === "hex") return [asHex(data), format]
-  let text = null
-  try {
-    text = new TextDecoder("utf-8", { fatal: format !== "text", ignoreBOM: true }).decode(data, { stream: isCut })
-    return [format === "text" ? text : asJson(text), format]
-  } catch {
-    return text === null ? [asHex(data), "hex"] : [text, "text"]
-  }
-}
-
-// The progress of a search. The node keeps nothing between two steps, so a search stops when no step is requested.
-class Search {
-  constructor(text) {
-    const hex = [...new TextEncoder().encode(text)].map((byte) => byte.toString(16).padStart(2, "0")).join("")
-    Object.assign(this, { text, hex, first: 0, next: 0, end: 0, found: 0, removed: 0, unreadable: [], error: "" })
-  }
-
-  get isFinished() {
-    return this.next > this.end
-  }
-
-  step(channel, count) {
-    const range = this.first ? { seq: this.next, to: this.end } : {}
-    return readConsole("search", { channel, count, ...range }, { "Stan-Search": this.hex })
-  }
-
-  add({ first, next, end, messages, unreadable }) {
-    if (this.first) this.removed += first - this.next
-    for (const range of unreadable) {
-      if (this.unreadable.at(-1)?.[1] === range[0] - 1) this.unreadable.at(-1)[1] = range[1]
-      else this.unreadable.push(range)
-    }
-    Object.assign(this, { first: this.first || first, next, end, found: this.found + messages.length })
-  }
-
-  describe(shown, isRunning) {
-    if (!this.first) return this.error || (isRunning ? "Searching…" : "The search was cancelled.")
-    const total = plural(this.end + 1 - this.first, "message")
-    const ranges = this.unreadable.slice(0, RANGES_MAX).map((range) => range.join(" to ")).join(", ")
-    return [
-      this.error,
-      this.isFinished ? `Searched ${total}` : `Searched ${integer(this.next - this.first)} of ${total}`,
-      `for "${this.text}", and found ${this.found ? integer(this.found) : "none"}.`,
-      shown < this.found && `This page starts with match ${integer(this.found - shown + 1)}.`,
-      !this.isFinished && !isRunning && `Stopped before message ${this.next}.`,
-      this.removed && `Skipped ${plural(this.removed, "message")} that the channel no longer has.`,
-      ranges && `Skipped the unreadable messages ${ranges}${this.unreadable.length > RANGES_MAX ? " and others" : ""}.`,
-    ].filter(Boolean).join(" ")
-  }
-}
-
 class MessageBrowser {
   constructor() {
-    this.request = 0
+    this.request = 0 // a response is discarded if this has changed since its request
     this.clear()
     const go = () => this.goTo(byId("start").value.trim())
     byId("go").onclick = go
     byId("start").onkeydown = (event) => void (event.key === "Enter" && go())
-    byId("find").onclick = () => this.find(byId("contains").value)
+    byId("find").onclick = () => this.load(byId("contains").value ? { contains: byId("contains").value } : {})
     byId("contains").onkeydown = (event) => void (event.key === "Enter" && byId("find").click())
-    byId("find-more").onclick = () => this.continueSearch()
+    byId("find-more").onclick = () => this.newerMatches()
     byId("cancel").onclick = () => {
       this.request++
-      this.showSearch(this.search)
+      this.isBusy = false
+      this.showNote()
     }
     byId("format").onchange = NARROW.onchange = () => this.draw()
-    byId("older").onclick = () => this.load(this.page.length ? { seq: Math.max(this.page[0].seq - this.count, 1) } : {})
-    byId("newer").onclick = () => this.load(this.page.length ? { seq: this.page.at(-1).seq + 1 } : {})
+    byId("older").onclick = () => (this.search ? this.olderMatches() : this.older())
+    byId("newer").onclick = () => (this.search ? this.newerMatches() : this.newer())
   }
 
   clear(channel = "", count = 1) {
-    Object.assign(this, { channel, count, page: [], skips: new Map(), request: this.request + 1 })
+    this.request++
+    this.channel = channel
+    this.count = count
+    this.stored = null // the channel's `first` and `last` sequence at the latest poll
+    this.skips = new Map()
+    this.search = null
+    this.offset = 0 // the index of the search's first match on the page
+    this.page = []
+    this.notes = []
+    this.remarked = ""
+    this.remarkedAt = null
+    this.isBusy = false
+    this.hasFailed = false
+    this.isOpen = false // whether `load` has been called for this channel
+    this.place = {}
     byId("start").value = byId("contains").value = ""
-    this.showSearch(null)
-    setText(byId("messages-note"), "")
+    this.showNote()
     this.draw()
+  }
+
+  // Shows a place. `seq` or `time_ms` is where the list starts, and without either it follows the newest messages.
+  // With `contains`, it lists the matches of that text, from `seq` or from the oldest message.
+  async load(place) {
+    this.isOpen = true
+    this.setPlace(place)
+    byId("contains").value = place.contains ?? ""
+    this.search = place.contains ? new Search(place.contains, place.seq) : null
+    this.notes = []
+    this.remarked = ""
+    this.showNote()
+    if (!this.search) return this.reload()
+
+    byId("finder").hidden = false
+    this.offset = 0
+    return this.searchPage(0)
+  }
+
+  // Every change of the place passes through here. Loading the new place would show the same list.
+  setPlace(place) {
+    this.place = place
   }
 
   goTo(text) {
     const time = parseTime(text)
-    if (!text || text === "now") this.load({})
-    else if (/^[\d,]+$/.test(text)) this.load({ seq: text.replaceAll(",", "") })
-    else if (time >= 0) this.load({ time_ms: time })
-    else setText(byId("messages-note"), `Enter a sequence, or ${TIME_FORMS}.`)
+    if (!text || text === "now") return this.load({})
+    if (/^[\d,]+$/.test(text)) return this.load({ seq: text.replaceAll(",", "") })
+    if (!Number.isNaN(time)) return this.load({ time_ms: Math.max(time, 0) })
+    return this.remark(`"${text}" is not a valid time. Enter a sequence, or ${TIME_FORMS}.`)
   }
 
-  find(text) {
-    if (!text) return this.load({})
-    Object.assign(this, { search: new Search(text), page: [] })
-    this.draw()
-    return this.continueSearch()
-  }
-
-  // Searches until a page is full. A full page stays visible until the next match replaces it.
-  async continueSearch() {
-    const request = ++this.request
-    const { search } = this
-    const page = this.page.length < PAGE_MESSAGES ? this.page : []
-    search.error = ""
-    while (!search.isFinished && page.length < PAGE_MESSAGES) {
-      this.showSearch(search, true)
-      const reply = await search.step(this.channel, PAGE_MESSAGES - page.length)
-      if (request !== this.request) return
-      search.error = reply.error
-      if (reply.error) break
-      search.add(reply)
-      if (reply.messages.length) {
-        page.push(...reply.messages)
-        this.page = page
-        this.draw()
-      }
+  // Receives each poll of the channel's details, and updates a list that they show to be out of date.
+  setStored({ first_seq: first, last_seq: last, msgs }) {
+    if (last === undefined) {
+      this.hasFailed = true // the channel may have been deleted, and may be recreated with other messages
+    } else {
+      this.stored = { first: msgs ? first : last + 1, last }
     }
-    this.showSearch(search)
+    if (!this.isOpen || this.isBusy) return
+    if (!this.search && this.isOutdated()) this.reload()
+    else this.showNote()
   }
 
-  showSearch(search, isRunning = false) {
-    byId("cancel").hidden = byId("searched").hidden = !isRunning
-    byId("find-more").hidden = !search || isRunning || search.isFinished
-    byId("messages-note").ariaBusy = isRunning // a screen reader should not announce every step
-    if (!search) return
-    byId("searched").value = (search.next - search.first) / Math.max(search.end + 1 - search.first, 1)
-    setText(byId("messages-note"), search.describe(this.page.length, isRunning))
+  isOutdated() {
+    if (this.hasFailed) return true
+    const { first, last } = this.stored
+    if (!this.page.length) return first <= last
+    if (this.page[0].seq < first || this.page.at(-1).seq > last) return true
+
+    const isReading = byId("page").matches(":focus-within") || getSelection().containsNode(byId("page"), true)
+    const followsNewest = !("seq" in this.place || "time_ms" in this.place)
+    return this.page.at(-1).seq < last && (this.page.length < this.count || (followsNewest && !isReading))
   }
 
-  async load(start) {
+  // Returns the `page` from `start` on, with an `error` if it is incomplete. Returns null if it is no longer wanted.
+  async read(start) {
     const request = ++this.request
-    this.showSearch(null)
+    this.isBusy = true
     const page = []
     let reply = { is_loading: true } // the store reads old messages in the background
     for (let tries = 0; reply.is_loading && tries < LOADING_RETRIES; tries++) {
       if (tries) await wait(LOADING_RETRY_MS)
       const from = page.length ? { seq: page.at(-1).seq + 1 } : start
       reply = await readConsole("messages", { channel: this.channel, count: this.count - page.length, ...from })
-      if (request !== this.request) return
+      if (request !== this.request) return null
       page.push(...(reply.messages ?? []))
     }
+    this.isBusy = false
+    return { page, error: reply.is_loading ? "The store does not respond." : reply.error }
+  }
+
+  async reload() {
+    const result = await this.read(this.place)
+    if (result) this.showPage(result)
+  }
+
+  async older() {
+    if (!this.page.length) return this.load({})
+    const shownFirst = this.page[0].seq
+
+    // The step grows until it crosses a gap of lost messages.
+    for (let step = this.count; ; step *= 2) {
+      const seq = Math.max(shownFirst - step, 1)
+      const result = await this.read({ seq })
+      if (!result) return
+      if (result.page[0]?.seq < shownFirst) return this.turnTo(result)
+      if (result.error) return this.remark(result.error)
+      if (seq <= (this.stored?.first ?? 1)) return this.remark("There are no older messages.")
+    }
+  }
+
+  async newer() {
+    if (!this.page.length) return this.load({})
+    const result = await this.read({ seq: this.page.at(-1).seq + 1 })
+    if (result?.page.length) this.turnTo(result)
+    else if (result) this.remark(result.error ?? "There are no newer messages.", !result.error)
+  }
+
+  turnTo(result) {
+    this.setPlace({ seq: result.page[0].seq })
+    this.showPage(result)
+  }
+
+  showPage({ page, error }) {
+    const { seq } = this.place
     if (page.length) byId("finder").hidden = page[0].data === null
-    const notes = [
-      reply.error ?? (reply.is_loading ? "The store does not respond." : !page.length && "No messages from here on."),
-      !page.length && start.seq?.length >= 8 && `${start.seq} was read as a sequence. You can also enter ${TIME_FORMS}.`,
-      page[0]?.seq > start.seq && `Message ${start.seq} is not stored.`,
+    this.hasFailed = Boolean(error)
+    this.notes = [
+      error ?? (!page.length && "No messages from here on."),
+      !page.length && seq?.length >= 8 && `${seq} was read as a sequence. You can also enter ${TIME_FORMS}.`,
+      seq > 0 && page[0]?.seq > seq && `Message ${seq} is not stored.`,
       page[0]?.data === null && "Payloads are hidden, because this port has no login. The server's setting " +
         "console_payloads shows them.",
     ]
-    setText(byId("messages-note"), notes.filter(Boolean).join(" "))
+    this.setPage(page)
+    this.showNote()
+  }
+
+  olderMatches() {
+    if (this.isBusy) byId("cancel").click()
+    if (this.offset) return this.turnToMatches(this.offset - PAGE_MESSAGES)
+    if (this.search.from) return this.load({ contains: this.search.text })
+    return this.remark("There are no older matches.")
+  }
+
+  async newerMatches() {
+    const { search, offset } = this
+    const shown = this.page.length
+    const hasEnded = await this.searchPage(shown < PAGE_MESSAGES ? offset : offset + PAGE_MESSAGES)
+    const isUnchanged = this.offset === offset && this.page.length === shown
+    if (hasEnded && isUnchanged && search.isFinished && !search.error) this.remark("There are no newer matches.", true)
+  }
+
+  // Searches until the page that starts with match `offset` is full. The previous page stays until that has a match.
+  // Returns false if the search was cancelled or replaced.
+  async searchPage(offset) {
+    const request = ++this.request
+    const { search } = this
+    const missing = () => offset + PAGE_MESSAGES - search.matches.length
+    search.error = ""
+    this.remarked = ""
+    this.isBusy = missing() > 0
+    this.turnToMatches(offset)
+    while (this.isBusy) {
+      const reply = await search.step(this.channel, missing())
+      if (request !== this.request) return false
+      search.error = reply.error
+      if (!reply.error) search.add(reply)
+      this.isBusy = !reply.error && !search.isFinished && missing() > 0
+      this.turnToMatches(offset)
+    }
+    return true
+  }
+
+  turnToMatches(offset) {
+    const { text, from, matches } = this.search
+    if (offset !== this.offset && offset < matches.length) {
+      const seq = offset ? matches[offset].seq : from
+      this.setPlace({ contains: text, ...(seq && { seq }) })
+    }
+    this.showMatches(offset < matches.length ? offset : this.offset)
+  }
+
+  showMatches(offset) {
+    this.offset = offset
+    this.setPage(this.search.matches.slice(offset, offset + PAGE_MESSAGES))
+    this.showNote()
+  }
+
+  // Answers a request that leaves the list as it is. `isAboutEnd` withdraws the answer when another message arrives.
+  remark(text, isAboutEnd = false) {
+    this.remarked = text
+    this.remarkedAt = isAboutEnd ? this.stored?.last : null
+    this.showNote()
+  }
+
+  showNote() {
+    const { search, stored, page } = this
+    const isRunning = Boolean(search) && this.isBusy
+    const hasArrivals = search?.isFinished && stored?.last > search.end
+    const removed = search ? page.filter(({ seq }) => seq < stored?.first).length : 0
+    byId("cancel").hidden = byId("searched").hidden = !isRunning
+    byId("find-more").hidden = !search || isRunning || (search.isFinished && !hasArrivals)
+    if (search) byId("searched").value = (search.next - search.first) / Math.max(search.end + 1 - search.first, 1)
+    if (this.remarkedAt != null && this.remarkedAt !== stored?.last) this.remarked = ""
+
+    const notes = [
+      this.remarked,
+      ...this.notes,
+      search?.describe(this.offset, isRunning),
+      hasArrivals && "Newer messages have arrived since.",
+      removed && `The channel no longer has ${integer(removed)} of the matches on this page.`,
+    ]
+    const note = byId("messages-note")
+    const text = escapeMisleading(notes.filter(Boolean).join(" "))
+    note.ariaBusy = isRunning // a screen reader should not announce every step
+    if (note.textContent !== text) note.textContent = text
+  }
+
+  // Redraws only if the messages have changed, so that the user's selection survives.
+  setPage(page) {
+    const identify = (messages) => messages.map(({ seq, time_ms: time }) => `${seq}@${time}`).join()
+    if (identify(page) === identify(this.page)) return
     this.page = page
+    this.remarked = ""
     this.draw()
   }
 
@@ -216,7 +274,7 @@ class MessageBrowser {
 
   article({ seq, time_ms: time, size, data, get, letter }) {
     const head = createElement("p", "", createElement("b", "", `Message ${seq}`))
-    head.append(` · ${new Date(time).toISOString()} · ${bytes(size)}`)
+    head.append(` · ${utcDateTime(time)} · ${bytes(size)}`)
     const article = createElement("article", "", head)
     const add = (...parts) => article.append(createElement("p", "", ...parts))
     if (letter) {
@@ -228,7 +286,7 @@ class MessageBrowser {
       const payload = Uint8Array.from(atob(data), (one) => one.charCodeAt(0))
       const [text, format] = formatPayload(payload, byId("format").value, payload.length < size)
       head.append(` · ${format}`)
-      article.appendChild(createElement("pre")).textContent = text.split("\n").map(printable).join("\n")
+      article.appendChild(createElement("pre")).textContent = text
       if (payload.length < size) add(`These are the first ${bytes(payload.length)}. To read all: `, createCommand(get))
     }
     if (this.skips.has(seq)) add("It is pending. To skip it for this consumer: ", createCommand(this.skips.get(seq)))
