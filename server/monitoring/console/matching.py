@@ -8,7 +8,6 @@ Whitespace is ignored, because the console indents JSON. A payload matches if an
 - either column of the hex view.
 """
 
-import codecs
 import json
 import re
 from typing import Final
@@ -39,7 +38,10 @@ _HEX_BYTES: Final = re.compile(r"(?:[0-9a-f]? )?((?:[0-9a-f]{2}(?: |$))*)")
 _HEX_ROW_BYTES: Final = 16
 _HEX_LETTERS: Final = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
 
-_KEEP_INVALID: Final = "stan-keep-invalid-escape"
+_ESCAPE: Final = re.compile(rb"\\u[0-9a-fA-F]{4}")
+_OTHER_BACKSLASH: Final = re.compile(rb"\\(?!u[0-9a-fA-F]{4})")
+_ASCII_ESCAPE: Final = re.compile(rb"\\u00[0-7aA]")
+"""The escapes that can be part of a match for an ASCII text, including the no-break space."""
 
 
 class DisplayedText:
@@ -55,6 +57,8 @@ class DisplayedText:
         whole = _UNFINISHED_ESCAPE.sub("", text)
         with_escaped_controls = json.dumps(whole, ensure_ascii=False)[1:-1]
         self._decoded = {_decode(form.encode()) for form in (whole, with_escaped_controls)} - {b""}
+        self._is_ascii = all(form.isascii() for form in self._decoded)
+
         self._hex_bytes = _bytes_in_hex_view(text)
         may_be_letters = "." in text and len(text) <= _HEX_ROW_BYTES
         self._hex_letters = text.encode() if may_be_letters else b""
@@ -70,7 +74,12 @@ class DisplayedText:
         return self._text in _without_whitespace(displayed(payload).encode())
 
     def _is_in_decoded(self, compact: bytes) -> bool:
-        decoded = _decode(compact) if b"\\" in compact else compact
+        if b"\\" not in compact:
+            decoded = compact
+        elif self._is_ascii and not _ASCII_ESCAPE.search(compact):
+            decoded = compact.replace(b"\\", b"")
+        else:
+            decoded = _decode(compact)
         for form in self._decoded:  # noqa: SIM110  a generator would cost more than the comparisons
             if form in decoded:
                 return True
@@ -104,26 +113,15 @@ def _decode(data: bytes) -> bytes:
 
     The codecs do this several times as fast as a regular expression, and need no valid JSON.
     """
-    if b"\\u" in data:
+    if _ESCAPE.search(data):
         # The codec reads Latin-1, so other characters must become escapes first.
-        escaped = data.decode(errors="replace").encode("raw_unicode_escape")
-        while b"\\\\" in escaped:  # JSON inside a JSON string has its backslashes doubled
-            escaped = escaped.replace(b"\\\\", b"\\")
-        text = escaped.decode("raw_unicode_escape", _KEEP_INVALID)
+        escaped = _OTHER_BACKSLASH.sub(b"", data).decode(errors="replace").encode("raw_unicode_escape")
+        text = escaped.decode("raw_unicode_escape")
         try:
             data = text.encode()
         except UnicodeEncodeError:  # UTF-16 joins the surrogate pairs
             data = text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace").encode()
     return _without_whitespace(data.replace(b"\\", b""))
-
-
-def _keep_invalid(error: UnicodeError) -> tuple[str, int]:
-    """Continue after a backslash that starts no escape, as in a Windows path."""
-    assert isinstance(error, UnicodeDecodeError)
-    return "", error.start + 1
-
-
-codecs.register_error(_KEEP_INVALID, _keep_invalid)
 
 
 def _bytes_in_hex_view(text: str) -> bytes:

@@ -48,6 +48,7 @@ def test_text_may_begin_inside_any_escape() -> None:
         (r"M\u00FCller", "Müller"),
         (r"M\u00FCller", r"M\u00fcller"),
         ("a😀😀", r"a\uD83D\ude00😀"),
+        ("a+b c", r"a\u002Bb\u00A0c"),
         ("a/b", r"a\/b"),
         (r"a\/b", "a/b"),
         ("<ü & 中>", r"\u003cü \u0026 中\u003e"),
