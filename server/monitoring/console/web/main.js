@@ -174,7 +174,7 @@ async function stayConnected() {
     } catch (error) {
       console.info(`events: ${error.message}`)
       const known = /^\d{3} /.test(error.message) ? ` (${error.message})` : ""
-      const state = lastEventAt ? `Connection lost at ${lastEventAt.toLocaleTimeString()}` : "Not connected"
+      const state = lastEventAt ? `Connection lost at ${utcDateTime(lastEventAt).replace(/\.\d+/, "")}` : "Not connected"
       setLive(false, document.hidden ? "Connecting…" : `${state}, retrying${known}`)
       if (!document.hidden) banner.showDisconnected()
     }
