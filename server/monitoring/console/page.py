@@ -30,6 +30,7 @@ SCRIPTS: Final = (
     "overview.js",
     "payload.js",
     "search.js",
+    "message-place.js",
     "messages.js",
     "details.js",
     "main.js",

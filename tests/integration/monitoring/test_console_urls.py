@@ -1,5 +1,6 @@
 """Tests in a real browser that the console's URL holds the user's place, and that the keyboard can move around."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from urllib.parse import urlencode
 
@@ -8,9 +9,12 @@ import pytest_asyncio
 
 from store.entries.operations import CreateChannel
 from tests.integration.monitoring.test_console import RANGE, STATUS, behind_a_password, search, serving
+from tests.integration.monitoring.test_console_search import SHOWN
+from tests.support.clients.raw_client import RawClient
 from tests.support.monitoring import browser
 from tests.support.monitoring.browser import Browser, Page
-from tests.support.monitoring.console_page import ROWS, rows
+from tests.support.monitoring.console_page import PATH, ROWS, rows
+from tests.support.servers.server_process import ServerProcess
 from tests.unit.server.monitoring.page_harness import OVERHEAD, busy
 from tests.unit.store.builders import subscribe
 
@@ -128,3 +132,40 @@ async def test_odd_old_and_mistyped_urls_work_behind_a_proxy(chromium: Browser) 
         await rows(page, "channels", 5)
         assert page.complaints == []
         await chromium.open("about:blank")  # ends the stream of events, for which the proxy would wait
+
+
+@pytest.mark.spec("O1464")
+async def test_search_and_found_message_survive_back_forward_and_a_reload(chromium: Browser) -> None:
+    with ServerProcess(store="MEMORY", monitoring=True, options=("-console_payloads",)) as server:
+        async with await RawClient.connect(server.url, "shop") as client:
+            payloads = [b"other" if seq % 5 else ODD.encode() for seq in range(1, 61)]
+            await asyncio.gather(*(client.publish_nowait("orders", data) for data in payloads))
+        page = await chromium.open(f"{server.monitoring_url}{PATH}#channel=orders&seq=x&time_ms=-1")
+        await page.until(SHOWN, list(range(51, 61)).__eq__)
+        await page.run("document.querySelector('.skip').focus()")
+        await page.press("Enter")
+        await page.type(ODD)
+        await page.press("Enter")
+        await page.until(SHOWN, list(range(5, 55, 5)).__eq__)
+        assert await page.run("location.hash.endsWith('&seq=5')")
+        await page.run("newer.click()")
+        await page.until(SHOWN, [55, 60].__eq__)
+        await reload(page)
+        await page.until(SHOWN, [55, 60].__eq__)
+        assert await page.run("contains.value") == ODD
+
+        await page.run("document.querySelector('#page a').click()")
+        await page.until(SHOWN, list(range(55, 61)).__eq__)
+        assert await page.run("[location.hash, contains.value]") == ["#channel=orders&seq=55", ""]
+        await page.run("history.back()")
+        await page.until(SHOWN, [55, 60].__eq__)
+        await page.run("history.forward()")
+        await page.until(SHOWN, list(range(55, 61)).__eq__)
+
+        await page.run("start.value = '2001-01-01', go.click()")
+        await page.until(SHOWN, list(range(1, 11)).__eq__)
+        await page.run("document.getElementById('to-overview').click()")
+        await rows(page, "channels", 1)
+        await page.run("history.back()")
+        await page.until(f"messages.checkVisibility() && {SHOWN}", lambda found: found == list(range(1, 11)))
+        assert page.complaints == []

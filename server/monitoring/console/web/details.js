@@ -57,6 +57,7 @@ class Details {
     this.pending = new Table(byId("pending"), PENDING_COLUMNS, { sort: 0, onSelect })
     place.onChange(() => {
       if (linkTo(place.view) !== this.viewLink) this.open()
+      else followMessagePlace(this.browser)
       onChange()
     })
     this.open()
@@ -68,9 +69,9 @@ class Details {
     const isConsumer = "consumer" in query || "name" in query
     document.body.dataset.view = query.channel ? (isConsumer ? "consumer" : "channel") : "overview"
     banner.restrict(query.channel, isConsumer ? Number(query.consumer ?? -1) : 0)
+    this.browser.clear(query.channel, isConsumer ? 1 : PAGE_MESSAGES) // also stops a search
     if (!query.channel) return pageTitle.setView()
     byId("to-overview").href = place.overviewLink
-    this.browser.clear(query.channel, isConsumer ? 1 : PAGE_MESSAGES)
     this.backlog.clear()
     this.show({})
     scrollTo(0, 0)
@@ -81,7 +82,8 @@ class Details {
       if (query !== this.query) return
       this.show(reply)
       if (isConsumer) this.backlog.add(reply)
-      if (isFirst && reply.limits) this.browser.load(reply.consumer ? { seq: reply.consumer.oldest } : {})
+      const start = reply.consumer ? { seq: reply.consumer.oldest } : readMessagePlace()
+      if (isFirst && reply.limits) this.browser.load(start)
       isFirst &&= !reply.limits
     }
   }

@@ -74,6 +74,7 @@ class MessageBrowser {
   // Every change of the place passes through here. Loading the new place would show the same list.
   setPlace(place) {
     this.place = place
+    writeMessagePlace(this.channel, place)
   }
 
   goTo(text) {
@@ -208,11 +209,9 @@ class MessageBrowser {
   }
 
   turnToMatches(offset) {
-    const { text, from, matches } = this.search
-    if (offset !== this.offset && offset < matches.length) {
-      const seq = offset ? matches[offset].seq : from
-      this.setPlace({ contains: text, ...(seq && { seq }) })
-    }
+    // The place names the first match on the page, so that a reload does not search the messages before it again.
+    const { text, matches } = this.search
+    if (offset < matches.length) this.setPlace({ contains: text, seq: matches[offset].seq })
     this.showMatches(offset < matches.length ? offset : this.offset)
   }
 
@@ -273,7 +272,7 @@ class MessageBrowser {
   }
 
   article({ seq, time_ms: time, size, data, get, letter }) {
-    const head = createElement("p", "", createElement("b", "", `Message ${seq}`))
+    const head = createElement("p", "", createElement("b", "", createMessageLink(this.channel, seq)))
     head.append(` · ${utcDateTime(time)} · ${bytes(size)}`)
     const article = createElement("article", "", head)
     const add = (...parts) => article.append(createElement("p", "", ...parts))
