@@ -495,6 +495,11 @@ SAMPLES = {
         lambda path, _: last_backup.record_piped(path, INCARNATION, "1970-01-02T00:00:00Z", owner_of(path)),
         lambda path: last_backup.read_attempt_time(path, INCARNATION),
     ),
+    "cluster backup": files(
+        ("0123456789ab", "b", 86400),
+        lambda path, it: last_backup.record_cluster_backup(path, *it),
+        last_backup.read_cluster_backup,
+    ),
     "backup records": single(
         [Record(name, b"k", b"v") for name in BACKUP_DATABASES],
         lambda it: backup_records.encode_start(4096) + b"".join(map(backup_records.encode_record, it)),

@@ -36,6 +36,7 @@ UNRELEASED: dict[str, Parts] = {
     },
     "stan-accounts.json": {"stan-accounts.json": b'{"accounts": ["$G"]}\n'},
     "jetstream.publishers": {"jetstream.publishers": b"closed source"},
+    "cluster backup": {"cluster-backup.json": b'{"cluster": "0123456789ab", "node": "b", "time": 86400}\n'},
     "backup attempt": {
         "backup-attempt.json": b'{"store": "0123456789abcdef0123456789abcdef", "first": "1970-01-02T00:00:00Z", '
         b'"piped": "1970-01-02T00:00:00Z"}\n'

@@ -5,8 +5,9 @@ const CLOCK_SKEW_MAX_S = 3600 // a backup whose time is further ahead was made w
 
 const perSecond = (text) => (text === UNKNOWN ? text : `${text}/s`)
 
-function backupAge({ last_backup: time, now }) {
+function backupAge({ newest_backup: time, now }) {
   if (time == null) return ""
+  if (time === 0) return "never"
   return time > now + CLOCK_SKEW_MAX_S ? "future" : duration(Math.max(Math.round(now - time), 0))
 }
 
@@ -37,6 +38,9 @@ class Overview {
       byId("totals").append(box)
       return { box, value, text, isServing, isFault }
     })
+    this.backupNode = createElement("dd", "note")
+    this.backupBox = this.totals.find(({ text }) => text === backupAge).box
+    this.backupBox.append(this.backupNode)
     const milliseconds = (value) => (value == null ? UNKNOWN : value.toFixed(2))
     const traffic = [
       { name: "stored", field: "stored_per_s", text: rate },
@@ -82,7 +86,15 @@ class Overview {
       value.classList.toggle("alert", isFault && /[1-9]/.test(value.textContent))
       box.hidden = (isServing && !this.isServing) || !value.textContent
     }
+    this.showBackup(event)
     for (const chart of this.charts) chart.add(event)
     if (performance.now() - this.historyAt > HISTORY_MS) this.loadHistory()
+  }
+
+  showBackup({ newest_backup: time, newest_backup_node: id }) {
+    const node = id ? `node ${id}` : ""
+    const started = time ? new Date(time * 1000).toUTCString() : ""
+    setText(this.backupNode, node)
+    setTitle(this.backupBox, [started, node].filter(Boolean).join(", "))
   }
 }
