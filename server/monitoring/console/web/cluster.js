@@ -2,6 +2,9 @@
 
 const LOOPBACK = /^https?:\/\/(localhost|127(\.\d+){3}|\[::1\])(:\d+)?$/i
 
+// The `error` of a mirror and of a source that have not failed, but are still starting.
+const COPY_STARTING = ["the stream has not been checked yet", "the source has not attached to the stream yet"]
+
 const NODE_COLUMNS = [
   {
     title: "Node", kind: "name", text: (one) => one.id, sortKey: (one) => one.id, link: (one) => one.console,
@@ -33,7 +36,7 @@ const NODE_COLUMNS = [
 const COPY_COLUMNS = [
   {
     title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel,
-    view: ({ channel }) => ({ channel }), below: (one) => `${one.direction} ${one.stream}`,
+    view: ({ channel }) => ({ channel }), below: (one) => `${one.direction} ${one.stream}${isSwitched(one) ? " (switched)" : ""}`,
   },
   { title: "Type", kind: "state", text: copyType, sortKey: copyType, isWideOnly: true },
   { title: "Stream", kind: "name", text: (one) => one.stream, sortKey: (one) => one.stream, isWideOnly: true },
@@ -44,7 +47,7 @@ const COPY_COLUMNS = [
   },
   {
     title: "State", kind: "state", text: copyState, sortKey: (one) => one.rank,
-    isAlert: (one) => Boolean(one.error || one.warning),
+    isAlert: (one) => copyState(one) === "stopped" || Boolean(one.warning),
   },
 ]
 
@@ -64,12 +67,18 @@ function nodeState(one) {
   return one.is_up == null ? "unknown" : one.is_up ? "up" : "unreachable"
 }
 
+// Returns whether this is the source of a channel whose publishers have moved to JetStream.
+function isSwitched(one) {
+  return one.direction === "from" && Boolean(one.phase)
+}
+
 function copyType(one) {
   if (one.direction === "to") return "mirror"
-  return one.phase ? "source (switched)" : "source"
+  return isSwitched(one) ? "source (switched)" : "source"
 }
 
 function copyState(one) {
+  if (COPY_STARTING.includes(one.error)) return "starting"
   if (one.error) return "stopped"
   if (one.appending) return "appending"
   if (one.phase && one.direction === "to") return "closed"
@@ -108,8 +117,10 @@ class ClusterTables {
     this.nodes.show(readNodes(event))
     for (const list of ["copies", "moves"]) {
       const rows = event[list] ?? [] // the banner reports that they are unknown
+      // A channel's next move can begin before the previous one is over.
+      const keyOf = (one) => [one.channel, one.direction, one.from, one.to].join(" ")
       // `rank` keeps the server's order, which has the stopped and lagging copies first.
-      this[list].show(rows.map((one, rank) => ({ ...one, rank, key: `${one.channel} ${one.direction}` })))
+      this[list].show(rows.map((one, rank) => ({ ...one, rank, key: keyOf(one) })))
       byId(list).hidden = !rows.length
       showOmitted(byId(list), event[`${list}_omitted`])
     }
