@@ -8,8 +8,7 @@ import pytest
 import pytest_asyncio
 
 from store.entries.operations import CreateChannel
-from tests.integration.monitoring.test_console import RANGE, STATUS, behind_a_password, search, serving
-from tests.integration.monitoring.test_console_search import SHOWN
+from tests.integration.monitoring.console_harness import RANGE, STATUS, behind_a_password, search, serving
 from tests.support.clients.raw_client import RawClient
 from tests.support.monitoring import browser
 from tests.support.monitoring.browser import Browser, Page
@@ -27,6 +26,7 @@ ODD = "a+b&name=%41#?/\"'<ü😀:~:text=x"
 
 FOCUS = "document.activeElement.innerText || document.activeElement.id"
 TITLE = "document.title"
+SHOWN = "[...document.querySelectorAll('#page a')].map((one) => Number(one.innerText.split(' ')[1]))"
 SORTED = "document.querySelector('#channels [aria-sort]').innerText"
 
 HOLD_LATER_PAGES = """{
