@@ -5,6 +5,7 @@ is encoded once per payload, and only the GUID is replaced for each message.
 """
 
 import asyncio
+import math
 import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -86,6 +87,20 @@ class Publisher:
     def capacity(self) -> int:
         """The number of messages that may be sent now without exceeding `max_in_flight`."""
         return self._max_in_flight - len(self._unacked)
+
+    @property
+    def has_no_responders(self) -> bool:
+        """Whether NATS has reported that no server received the most recent publishes."""
+        return self._is_refused
+
+    def payload_max_bytes(self, reply: str = "") -> int:
+        """Return the size of the largest payload that fits into NATS's `max_payload` with the other fields."""
+        others = self._new_message(guid="0" * _GUID_BYTES, reply=reply).ByteSize()
+        room = self._link.connection.max_payload - others - 1  # the payload's tag has one byte
+        size = room
+        while size + math.ceil(size.bit_length() / 7) > room:  # its length is a varint
+            size -= 1
+        return max(size, 0)
 
     def send(self, payloads: Sequence[bytes]) -> list[str]:
         """Publish `payloads` in one write, and return their GUIDs. The caller must stay within `max_in_flight`.
@@ -191,7 +206,7 @@ class Publisher:
         if len(encoded) > self._link.connection.max_payload:
             raise ClientError(
                 f"nats: maximum payload exceeded: {len(payload)} bytes,"
-                f" allowed: {self._link.connection.max_payload} including protocol overhead"
+                f" allowed: {self.payload_max_bytes(reply)} (max_payload minus the protocol overhead)"
             )
         return encoded
 

@@ -172,6 +172,14 @@ class ChangedInputError(ServerError):
     """The input differs from that of the run which is being resumed."""
 
 
+class UnpublishableError(ServerError):
+    """The message at `place` can never be published, so a resumed run must omit it."""
+
+    def __init__(self, place: Place, text: str) -> None:
+        super().__init__(text)
+        self.place = place
+
+
 class _IndentedObject:
     """Collects the lines of a JSON object that begins with a line of its own for its brace."""
 

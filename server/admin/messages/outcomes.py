@@ -2,7 +2,7 @@
 
 import re
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import groupby
@@ -104,6 +104,16 @@ class Outcomes:
         """The lines that an earlier run has stored. Those that remain follow all of `attempts`."""
         self.count = 0
         """The number of messages that this run has stored."""
+        self.rejected: Place | None = None
+        """The message that the command itself has refused to send. It follows all of `attempts`."""
+
+    @property
+    def unpublishable(self) -> Place | None:
+        """The message after `confirmed`, if a repeat would fail at it again (O1445)."""
+        if not self.attempts:
+            return self.rejected
+        first = self.attempts[0]
+        return first.place if first.error.startswith(responses.MAX_PAYLOAD) else None
 
     def begin(self, place: Place) -> Attempt:
         self.attempts.append(attempt := Attempt(place))
@@ -121,50 +131,94 @@ class Outcomes:
         while self.attempts and self.attempts[0].outcome is PublishOutcome.STORED:
             self.confirmed = self.attempts.popleft().place
 
-    def advice(self, channel: str, *, is_windowed: bool) -> list[str]:
+    def advice(self, channel: str, *, is_windowed: bool, is_interrupted: bool) -> list[str]:
         """Return the lines of text that describe what is stored after an early stop, and how to resume."""
-        done = f"{counted(self.count, 'message')} published"
+        unknown = self._ranges(PublishOutcome.UNKNOWN)
+        notes = []
+        if is_windowed and any(attempt.error == responses.FULL_CHANNEL for attempt in self.attempts):
+            notes.append("Without --in-flight, the command waits while the channel is full")
+        if not (self.count or unknown or self.unpublishable):
+            # There is no progress to keep, and the same command would probably fail again (O1447).
+            return ["this run has published nothing", *notes]
+
+        done = f"{counted(self.count, 'message')} {'acknowledged' if unknown else 'published'}"
         if is_windowed or self.skipped.ranges:
-            return [done, *self._list_lines(channel)]
+            if self._stored_ahead():
+                notes.append("Later lines are stored already, so the missing ones will be out of order")
+            steps = self._settle(channel) if unknown else [self._next_step(is_interrupted=is_interrupted)]
+            return [done, *self._list_lines(), *notes, *steps]
 
         if self.count:
             done += f", up to {self.confirmed}"
-        if not self._ranges(PublishOutcome.UNKNOWN):
-            return [f"{done}. To continue, {self._again([])}"]
+        if not unknown:
+            return [f"{done}. {self._next_step(is_interrupted=is_interrupted)}"]
         uncertain = self.attempts[0].place
         choice = (
             f"If channel {quote(channel)} has that message, continue with {uncertain.option}."
-            f" Otherwise, or if a duplicate is harmless, {self._again([])}"
+            f" Otherwise, or if a duplicate is harmless, {self._again()}"
         )
         return [f"{done}; {uncertain} may have been stored too. {choice}"]
 
-    def _list_lines(self, channel: str) -> Iterable[str]:
+    def _list_lines(self) -> Iterable[str]:
         confirmed = self.confirmed.line
-        ahead = self._ranges(PublishOutcome.STORED)
-        ahead += (range(max(span.start, confirmed + 1), span.stop) for span in self.skipped.ranges)
+        ahead = self._stored_ahead()
         stored = [range(1, confirmed + 1), *ahead] if confirmed else ahead
-        unknown = self._ranges(PublishOutcome.UNKNOWN)
         refused = self._ranges(PublishOutcome.NOT_STORED)
         last = self.attempts[-1].place.line if self.attempts else confirmed
-        rest = f"the rest after line {last}" if last else "all others"
+        if refused and last in refused[-1]:
+            rest = f"the rest from line {refused[-1].start}"
+            del refused[-1]
+        else:
+            rest = f"any others after line {last}" if last else "all others"
 
         yield f"lines stored: {_format(stored) or 'none'}"
-        yield f"lines unknown: {_format(unknown) or 'none'}"
+        yield f"lines unknown: {_format(self._ranges(PublishOutcome.UNKNOWN)) or 'none'}"
         yield f"lines not stored: {_format(refused)} and {rest}" if refused else f"lines not stored: {rest}"
-        if any(attempt.error == responses.FULL_CHANNEL for attempt in self.attempts):
-            yield "Without --in-flight, the command waits while the channel is full"
-        if unknown:
-            yield f"Unknown lines will be published again: if channel {quote(channel)} has some, add them to --skip"
-        if ahead:
-            yield "Later lines are stored already, so the missing ones will be out of order"
-        yield f"To continue, {self._again(ahead)}"
 
-    def _again(self, ahead: list[range]) -> str:
-        options = [self.confirmed.option] if self.confirmed.line else []
-        if ahead:
-            sequence = self._last_stored_sequence()
-            options.append(f"--skip {_format(ahead)}" + (f":{sequence}" if sequence else ""))
+    def _next_step(self, *, is_interrupted: bool) -> str:
+        """Return how to resume if no line is unknown."""
+        if self.unpublishable:
+            return f"Line {self.unpublishable.line} cannot be published. To continue without it, {self._again()}"
+        if is_interrupted:
+            return f"To continue, {self._again()}"
+        return f"To continue, resolve the error and {self._again()}"
+
+    def _settle(self, channel: str) -> Iterable[str]:
+        """Yield how to resume if lines are unknown (O1446).
+
+        The command cannot look them up itself: another publisher may have sent the same payloads, and a work queue or
+        a limit may have removed them.
+        """
+        unknown = self._ranges(PublishOutcome.UNKNOWN)
+        if self.unpublishable:
+            yield f"Line {self.unpublishable.line} cannot be published, so the options below omit it"
+        yield (
+            f"Channel {quote(channel)} may have the unknown lines. List its newest messages with `messages ls`,"
+            " and find their payloads in the input with `grep -n`: line numbers are not sequences"
+        )
+        yield f"If the channel has none of them, or if duplicates are harmless, {self._again()}"
+        several = ". Each range has its own N: omit a range if the channel has none of it" if len(unknown) > 1 else ""
+        yield (
+            f"Otherwise, {self._again(unknown)},"
+            f" where N is the line up to which the channel has every unknown line{several}"
+        )
+
+    def _again(self, unknown: Sequence[range] = ()) -> str:
+        """Return the step that resumes. Each of the `unknown` ranges is skipped up to a line that the user fills in."""
+        after = self.unpublishable or self.confirmed
+        options = [after.option] if after.line else []
+        ahead = [span for span in self._stored_ahead() if span[-1] > after.line]
+        if spans := sorted([*ahead, *unknown], key=lambda span: span.start):
+            lines = ",".join(f"{span.start}-N" if span in unknown else _format([span]) for span in spans)
+            sequence = 0 if spans[-1] in unknown else self._last_stored_sequence()
+            options.append(f"--skip {lines}" + (f":{sequence}" if sequence else ""))
         return f"repeat the command with {' '.join(options)}" if options else "repeat the command"
+
+    def _stored_ahead(self) -> list[range]:
+        """Return the lines after `confirmed` that this run or an earlier one has stored."""
+        first = self.confirmed.line + 1
+        earlier = [range(max(span.start, first), span.stop) for span in self.skipped.ranges]
+        return self._ranges(PublishOutcome.STORED) + earlier
 
     def _last_stored_sequence(self) -> int:
         if self.skipped.ranges:

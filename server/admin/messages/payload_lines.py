@@ -7,7 +7,7 @@ import codecs
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from server.admin.messages.lines import ChangedInputError, ListedMessage, Place
+from server.admin.messages.lines import ChangedInputError, ListedMessage, Place, UnpublishableError
 from server.errors import ServerError
 
 _ENCODINGS: Final = {
@@ -102,9 +102,10 @@ class PayloadLines:
         """Raise ServerError if the payload is too large, or shows that the input does not have one on each line."""
         number = self._number
         if 0 in payload:
-            raise ServerError(
+            raise UnpublishableError(
+                Place(number),
                 f"line {number} contains a NUL byte, allowed: text. Convert UTF-16 without a byte order mark to UTF-8,"
-                " and publish binary payloads as JSON with base64, without --lines"
+                " and publish binary payloads as JSON with base64, without --lines",
             )
         if number == 1 and b"\r" in payload:
             raise ServerError(r"line 1 contains a CR, allowed line endings: LF or CRLF (`tr '\r' '\n'` converts CR)")
@@ -114,8 +115,10 @@ class PayloadLines:
                 " Otherwise put each payload on one line, with `jq -c .` or, for a list, `jq -c '.[]'`"
             )
         if len(payload) > self._max_bytes:
-            raise ServerError(
-                f"line {number} exceeds max_payload, allowed: {self._max_bytes} bytes including protocol overhead"
+            raise UnpublishableError(
+                Place(number),
+                f"line {number} exceeds the size limit, allowed: {self._max_bytes} bytes"
+                " (max_payload minus the protocol overhead)",
             )
 
         if self._had_other_encoding or payload.isascii():
@@ -124,6 +127,7 @@ class PayloadLines:
             payload.decode()
         except UnicodeDecodeError:
             if self._decoder is not None:
-                raise ServerError(f"line {number} is not valid Unicode: it has half of a surrogate pair") from None
+                problem = f"line {number} is not valid Unicode: it has half of a surrogate pair"
+                raise UnpublishableError(Place(number), problem) from None
             self._had_other_encoding = True
             self._notify(f"line {number} is not UTF-8: the bytes of such lines are published unchanged")

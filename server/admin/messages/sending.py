@@ -10,11 +10,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
-from server.admin.messages.lines import ListedMessage, Place
+from server.admin.messages.lines import ListedMessage, Place, UnpublishableError
 from server.admin.messages.outcomes import Attempt, Outcomes, PublishOutcome
 from server.admin.terminal.output import warn
 from server.client.client import StanClient
-from server.client.errors import ClientError
+from server.client.errors import NO_RESPONDERS, ClientError
+from server.client.publisher import ACK_TIMEOUT_NS
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol import responses
@@ -25,6 +26,9 @@ WINDOW_MAX_BYTES: Final = 4 * 1024 * 1024
 FIRST_PAUSE_S: Final = 0.01
 PAUSE_MAX_S: Final = 0.5
 """The pause before a publish to a full channel is repeated doubles up to this value."""
+
+LONG_WAIT_S: Final = 3.0
+"""The interval at which the oldest unanswered publish is checked. One that is found twice is reported."""
 
 Read = Callable[[], Awaitable[bytes]]
 """Returns the next chunk of the input, which is empty at its end."""
@@ -52,8 +56,13 @@ class Sender:
     def unanswered(self) -> int:
         return len(self._in_flight)
 
+    @property
+    def payload_max_bytes(self) -> int:
+        return self._publisher.payload_max_bytes()
+
     async def send_all(self, read: Read, parse: Parse) -> None:
         """Publish the input. Raises ServerError, after the answers in flight have arrived or timed out."""
+        watching = asyncio.create_task(self._report_long_waits())
         try:
             while True:
                 chunk = await self._read_unless_stopped(read)
@@ -72,12 +81,32 @@ class Sender:
                 raise ServerError(self._first_error() or self._problem) from error
             raise
         finally:
+            watching.cancel()
             self._withdraw()
 
     def stop(self, problem: str) -> None:
         """Send nothing more. `send_all` raises an error once no answer is outstanding."""
         self._problem = self._problem or problem
         self._withdraw()
+
+    async def _report_long_waits(self) -> None:
+        previous = reported = None
+        while True:
+            await asyncio.sleep(LONG_WAIT_S)
+            oldest = next((attempt for attempt, _ in self._in_flight.values()), None)
+            if oldest is not None and oldest is previous and oldest is not reported:
+                reported = oldest
+                waiting = f"still waiting for the acknowledgement of {oldest.place}"
+                causes = self._possible_causes() if self._publisher.has_no_responders else ""
+                warn(f"{waiting}, for at most {ACK_TIMEOUT_NS / 1e9:.0f} s{causes}")
+            previous = oldest
+
+    def _possible_causes(self) -> str:
+        """Return a sentence to append to a report that NATS has found no responders."""
+        return (
+            f". No server listens to channel {quote(self._channel)}: its server is down or has no leader,"
+            " or, with partitioning or cluster groups, it is in no channel list"
+        )
 
     def _withdraw(self) -> None:
         self._publisher.stop_sending(self._withdrawn)
@@ -136,6 +165,8 @@ class Sender:
         try:
             guid = self._publisher.queue(message.data, message.reply)
         except ClientError as error:
+            if str(error).startswith(responses.MAX_PAYLOAD):
+                raise UnpublishableError(message.place, f"{message.place}: {error}") from error
             raise ServerError(f"{message.place}: {error}") from error
         attempt = self._outcomes.begin(message.place)
         self._in_flight[guid] = (attempt, len(message.data))
@@ -150,7 +181,8 @@ class Sender:
                 await self._publisher.wait_in_flight(limit)
             except ClientError as error:
                 if self._outcomes.attempts:
-                    self.stop(f"{self._oldest()}: {error}")
+                    causes = self._possible_causes() if str(error) == NO_RESPONDERS else ""
+                    self.stop(f"{self._oldest()}: {error}{causes}")
         if self._problem:
             raise ServerError(self._problem)
 

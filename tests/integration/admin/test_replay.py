@@ -1,6 +1,7 @@
 """`stan-admin` publishes listed messages to a real server, and replays messages to connected clients."""
 
 import asyncio
+import re
 import signal
 import subprocess
 import sys
@@ -72,6 +73,36 @@ async def test_window_names_the_line_that_a_full_queue_refused_and_resumes_witho
         resumed = await asyncio.to_thread(stan_admin, *words, "--resume-after", "1", "--skip", "3")
         assert resumed.out == 'published: 1 message to channel "small"\n'
         assert [one.data for one in await worker.take(3)] == [payloads[0], payloads[2], payloads[1]]
+
+
+@pytest.mark.spec("O1445")
+@pytest.mark.parametrize("has_lines", [True, False])
+async def test_oversized_message_is_passed_by_the_advice_and_the_stated_limit_is_exact(server, tmp_path, has_lines):
+    channel = f"large-{has_lines}"
+    path = tmp_path / "input"
+
+    async def publish(sizes, *options):
+        form = "%s\n" if has_lines else '{"encoding": "text", "reply": "r", "data": "%s"}\n'
+        path.write_text("".join(form % ("x" * size) for size in sizes))
+        options += ("--lines",) if has_lines else ("--in-flight", "10")
+        words = ("messages", "publish", channel, str(path), "--server", server.url, *options)
+        return await asyncio.to_thread(stan_admin, *words)
+
+    limit = int(re.search(r"allowed: (\d+)", (await publish([2**20 - 6])).err)[1])
+    sizes = [limit, limit + 1, 1]
+    advice = "Line 2 cannot be published. To continue without it, repeat the command with --resume-after 2\n"
+    assert (await publish(sizes)).err.endswith(advice)
+    assert (await publish(sizes, "--resume-after", "2")).status == 0
+    await wait_stored(server, channel, 2, 2)
+
+
+@pytest.mark.spec("O1447")
+@pytest.mark.parametrize("options", [(), ("--lines", "--cluster", "wrong")])
+async def test_repeat_is_not_advised_if_nothing_was_published(server, tmp_path, options):
+    (path := tmp_path / "lines.txt").write_text("text\n")
+    words = ("messages", "publish", "none", str(path), "--server", server.url, *options)
+    stopped = await asyncio.to_thread(stan_admin, *words)
+    assert stopped.err.splitlines()[1:] == ["stan-admin: this run has published nothing"]
 
 
 @pytest.mark.spec("O1427")

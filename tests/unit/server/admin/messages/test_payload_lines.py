@@ -39,7 +39,7 @@ def test_other_encodings_are_passed_through_with_one_warning():
         ("a\nb".encode("utf-16")[:-1], "line 2 or a later one is not utf-16"),
         (b"a\rb\r", "line 1 contains a CR"),
         (b"[\n{}\n]\n", "Omit --lines"),
-        (b"a\n" + b"x" * 21 + b"\n", "line 2 exceeds max_payload, allowed: 20 bytes"),
+        (b"a\n" + b"x" * 21 + b"\n", "line 2 exceeds the size limit, allowed: 20 bytes"),
     ],
 )
 def test_input_that_would_be_misread_is_refused(data, error):

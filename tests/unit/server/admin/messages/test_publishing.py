@@ -54,6 +54,20 @@ def test_refusal_of_payloads_names_the_option_that_publishes_them(dry_run, line)
 @pytest.mark.spec("O1429")
 def test_window_is_suggested_for_a_large_file(dry_run, monkeypatch):
     monkeypatch.setattr(publishing, "LARGE_FILE_BYTES", 4)
+    monkeypatch.setattr(publishing, "MANY_LINES", 2)
+    assert not dry_run("one long line\n", "--lines").err
+    assert dry_run("a\nb\nc\n", "--lines", "--json").document["published"] == 3
     assert "--in-flight 1000" in dry_run("a\nb\n", "--lines").err
     assert not dry_run("a\n", "--lines").err
     assert not dry_run("a\nb\n", "--lines", "--in-flight", "1").err
+
+
+@pytest.mark.spec("O1445")
+def test_dry_run_warns_once_of_messages_that_the_default_limit_refuses(dry_run):
+    (warning,) = dry_run("a\n" + ("x" * (2**20 - 6) + "\n") * 2, "--lines").err.splitlines()
+    assert "line 2 has 1048570 bytes" in warning
+
+
+def test_usage_line_has_the_notation_of_the_manual():
+    assert in_process("messages", "publish", "-h").out.splitlines()[0].endswith("[OPTIONS] CHANNEL [FILE]")
+    assert in_process("channels", "move", "-h").out.splitlines()[0].endswith("[OPTIONS] NAME...")

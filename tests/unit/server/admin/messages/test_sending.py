@@ -12,7 +12,7 @@ from server.admin.messages import sending
 from server.admin.messages.lines import ListedMessage, Place
 from server.admin.messages.outcomes import Outcomes, SkippedLines
 from server.admin.messages.sending import Sender
-from server.client.errors import PUBLISH_TIMEOUT, ClientError
+from server.client.errors import NO_RESPONDERS, PUBLISH_TIMEOUT, ClientError
 from server.client.publisher import ACK_TIMEOUT_NS, Publisher
 from server.errors import ServerError
 from server.nats.reader import Received
@@ -61,7 +61,8 @@ class Run:
     async def report(self):
         with pytest.raises(ServerError) as raised:
             await self._task
-        return [str(raised.value), *self.outcomes.advice("foo", is_windowed=self._window > 1)]
+        advice = self.outcomes.advice("foo", is_windowed=self._window > 1, is_interrupted=False)
+        return [str(raised.value), *advice]
 
 
 @pytest.mark.spec("O997")
@@ -107,12 +108,13 @@ async def test_refusal_stops_the_window_and_later_answers_are_awaited():
     report = await run.report()
     assert report[:5] == [
         f"line 2 (sequence 102): {responses.FULL_CHANNEL}",
-        "3 messages published",
+        "3 messages acknowledged",
         "lines stored: 1,3-4,8-9",
         "lines unknown: 5",
-        "lines not stored: 2 and the rest after line 5",
+        "lines not stored: 2 and any others after line 5",
     ]
-    assert report[-1].endswith("--resume-after 1:101 --skip 3-4,8-9:109")
+    assert report[-2].endswith("--resume-after 1:101 --skip 3-4,8-9:109")
+    assert "--resume-after 1:101 --skip 3-4,5-N,8-9:109, where N" in report[-1]
     assert await run.lines_sent() == [1, 2, 3, 4, 5]
 
 
@@ -128,8 +130,8 @@ async def test_nothing_is_sent_after_an_acknowledgement_has_overtaken(had_respon
         run.receive(Received(no_responders=2))
     report = await run.report()
     assert "line 3 (sequence 103) was acknowledged before line 1" in report[0]
-    assert ("lines unknown: 1-2" if had_responders else "lines not stored: 1-2 and the rest after line 4") in report
-    assert report[-1].endswith("with --skip 3-4:104")
+    assert ("lines unknown: 1-2" if had_responders else "lines not stored: 1-2 and any others after line 4") in report
+    assert report[-2 if had_responders else -1].endswith("with --skip 3-4:104")
     assert await run.lines_sent() == [1, 2, 3, 4]
 
 
@@ -142,7 +144,7 @@ async def test_signal_waits_for_the_answers_in_flight():
     assert (await run.report())[2:5] == [
         "lines stored: 1-3",
         "lines unknown: none",
-        "lines not stored: the rest after line 3",
+        "lines not stored: any others after line 3",
     ]
 
 
@@ -161,7 +163,58 @@ async def test_window_is_limited_in_bytes_too(monkeypatch):
     run = Run(100)
     assert await run.lines_sent() == [1, 2]
     await run.answer(1, 2, error=responses.LOW_DISK_SPACE)
-    assert (await run.report())[-1] == "To continue, repeat the command"
+    assert (await run.report())[1:] == ["this run has published nothing"]
+
+
+@pytest.mark.spec("O1446")
+async def test_advice_after_a_timeout_depends_on_what_the_channel_has():
+    run = Run(4)
+    await run.lines_sent()
+    run.client.fail(ClientError(PUBLISH_TIMEOUT))
+    _, count, *_, search, if_none, otherwise = await run.report()
+    assert count == "0 messages acknowledged"
+    assert "grep -n" in search
+    assert if_none == "If the channel has none of them, or if duplicates are harmless, repeat the command"
+    assert otherwise.startswith("Otherwise, repeat the command with --skip 1-N, where N")
+
+
+@pytest.mark.spec("O1445")
+async def test_advice_passes_a_message_that_the_server_finds_too_large():
+    run = Run(3)
+    await run.answer(1, error=responses.MAX_PAYLOAD)
+    await run.answer(2, 3)
+    advice = (await run.report())[-1]
+    assert advice.startswith("Line 1 cannot be published")
+    assert advice.endswith("--resume-after 1:101 --skip 2-3:103")
+
+
+@pytest.mark.spec("O1447")
+async def test_refused_lines_at_the_end_are_listed_as_the_rest():
+    run = Run(9)
+    await run.answer(1)
+    await run.answer(*range(2, 10), error=responses.FULL_CHANNEL)
+    report = await run.report()
+    assert "lines not stored: the rest from line 2" in report
+    assert report[-1] == "To continue, resolve the error and repeat the command with --resume-after 1:101"
+
+
+@pytest.mark.spec("O1448")
+@pytest.mark.parametrize("has_responders", [True, False])
+async def test_long_wait_is_reported_once(capsys, monkeypatch, has_responders):
+    monkeypatch.setattr(sending, "LONG_WAIT_S", 0)
+    run = Run(1)
+    while not run.sent:
+        await asyncio.sleep(0)
+    if not has_responders:
+        run.receive(Received(no_responders=1))
+    await run.lines_sent()
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "still waiting for the acknowledgement of line 1" in warning
+    assert ("channel list" in warning) != has_responders
+
+    run.client.fail(ClientError(PUBLISH_TIMEOUT if has_responders else NO_RESPONDERS))
+    problem, _ = await run.report()
+    assert ("channel list" in problem) != has_responders
 
 
 @pytest.mark.linux
