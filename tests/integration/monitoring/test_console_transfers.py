@@ -1,21 +1,19 @@
 """Tests the console's tables of JetStream mirrors and sources, and of channel moves, in a real browser."""
 
 import asyncio
-from contextlib import AsyncExitStack
 from unittest.mock import Mock
 
 import pytest
 import pytest_asyncio
 
 from server.cluster.subjects import moves_subject
-from server.config.model import Options
 from server.extensions.jetstream.status import NOT_ATTACHED, NOT_CHECKED
 from server.extensions.moves.moves_pb2 import Envelope
 from server.extensions.moves.protocol import MoveEvent
 from server.extensions.moves.service import RunningMove
-from server.monitoring.service import Monitoring
 from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import State
+from tests.integration.monitoring.console_harness import serving
 from tests.support.clients import publisher_moves
 from tests.support.clients.jetstream import Application, configure
 from tests.support.clients.raw_client import RawClient
@@ -24,13 +22,11 @@ from tests.support.monitoring.browser import Browser
 from tests.support.monitoring.console_page import OVERFLOWING, PATH, ROWS, banner
 from tests.support.monitoring.source import MonitoringSource
 from tests.support.network.nats_process import NatsProcess
-from tests.support.network.ports import HOST
 from tests.support.network.raw_nats import RawNats
 from tests.support.servers import cluster_groups
 from tests.support.servers.cluster_groups import CLUSTER_ID
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
-from tests.unit.server.monitoring.http_harness import open_port
 
 pytestmark = [
     pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed"),
@@ -97,13 +93,8 @@ async def test_tables_show_the_states_that_a_server_passes_through_quickly(chrom
         RunningMove("e", "eu", "us", "handing over", ""),
         RunningMove("e", "us", "ap", "copying", ""),
     ]
-    monitoring = Monitoring(Options(host=HOST, http_port=-1, nats_urls=("nats://h:1",)), source, None)
-    opened, accepting = await open_port(HOST, -1)
-    async with AsyncExitStack() as cleanup:
-        cleanup.push_async_callback(monitoring.stop)
-        monitoring.start()
-        monitoring.serve(opened, accepting)
-        page = await chromium.open(opened.url + PATH)
+    async with serving(source.known, source=source) as url:
+        page = await chromium.open(url)
         await shows(
             page,
             "copies",
