@@ -120,7 +120,7 @@ def test_modules_that_cannot_be_loaded_are_not_used(checkout: Path) -> None:
 @pytest.mark.parametrize(
     ("compiler", "expected_status", "reason"),
     [
-        ("false", 1, "failed:"),
+        ("false", 1, "false exited with status 1; install a working C compiler"),
         ("no-such-compiler", 2, "no C compiler was found"),
         ("sh -c 'kill -9 $$'", 1, "was killed; compiling needs about 250 MiB"),
     ],
