@@ -62,6 +62,8 @@ class DeliveryContext:
     """The configured maximum size of one store read, in bytes. 0 means one message per read (O545)."""
     channels: Channels
     dead_letter_channels: DeadLetterChannels
+    created_ns: int
+    """The Unix time from which `totals` and `given_up` count."""
     trace: Trace | None = None
     totals: DeliveryTotals = field(default_factory=DeliveryTotals)
     given_up: GivenUpCounts = field(default_factory=GivenUpCounts)

@@ -20,7 +20,10 @@ SCRIPTS: Final = (
     "keyboard.js",
     "chart.js",
     "table.js",
+    "freshness.js",
+    "polling.js",
     "leader.js",
+    "live.js",
     "scan.js",
     "channels.js",
     "clients.js",
@@ -32,6 +35,7 @@ SCRIPTS: Final = (
     "search.js",
     "message-place.js",
     "messages.js",
+    "watch.js",
     "details.js",
     "main.js",
 )

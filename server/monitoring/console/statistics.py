@@ -98,8 +98,17 @@ class Overview:
             "total_bytes": sums.counted_bytes,
             "pending": None if internals.delivery is None else internals.delivery.pending,
             "stalled": None if internals.delivery is None else internals.delivery.stalled,
+            "counted_since": _counted_since(internals),
+            "leader_report_age_s": self._leader_report_age_s(internals),
             **rates(before, now),
         }
+
+    def _leader_report_age_s(self, internals: Internals) -> float | None:
+        reports = self._status.reports
+        if reports is None or internals.raft is None or not internals.raft.leader_id:
+            return None
+        age_ns = reports.age_ns(internals.raft.leader_id, self._monotonic_ns())
+        return None if age_ns is None else round(age_ns / SECOND_NS, 1)
 
 
 class ClientTraffic:
@@ -129,6 +138,7 @@ class ClientTraffic:
         return {
             "pending": internals.delivery.pending,
             "stalled": internals.delivery.stalled,
+            "counted_since": _counted_since(internals),
             **{name: current[name] for name in TRAFFIC_RATES},
         }
 
@@ -168,6 +178,11 @@ class RateHistory:
             "at": [round((at_ns + offset_ns) / SECOND_NS, 3) for at_ns, _ in self._samples],
             **{name: [values[name] for _, values in self._samples] for name in SERIES},
         }
+
+
+def _counted_since(internals: Internals) -> float | None:
+    since_ns = internals.counted_since_ns
+    return None if since_ns is None else round(since_ns / SECOND_NS, 3)
 
 
 def _ever_stored(state: State) -> Generator[Fragment, None, int]:

@@ -3,35 +3,30 @@
 import asyncio
 import shlex
 import time
-from base64 import b64encode
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from aiohttp import ClientSession, web
 
-from server.config.model import Options
 from server.monitoring.console.statistics import SERIES, RateHistory
-from server.monitoring.service import Monitoring
 from server.monitoring.source import DeliveryStatistics
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel
 from store.machine.state import State
+from tests.integration.monitoring.console_harness import RANGE, STATUS, behind_a_password, search, serving
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.leader.measured_clients import FIRST_PUBLISH_NS, MeasuredClients
 from tests.support.monitoring import browser
-from tests.support.monitoring.browser import Browser, Page
+from tests.support.monitoring.browser import Browser
 from tests.support.monitoring.console_page import BANNER, FAINT, OVERFLOWING, PATH, ROWS, banner, rows
-from tests.support.monitoring.source import GROUPED, NO_INTERNALS, MonitoringSource
+from tests.support.monitoring.source import GROUPED, NO_INTERNALS
 from tests.support.network.nats_process import NatsProcess
-from tests.support.network.ports import HOST, free_port
+from tests.support.network.ports import free_port
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
-from tests.unit.server.monitoring.http_harness import open_port
 from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, OVERHEAD, busy, odd
 from tests.unit.store.builders import messages, subscribe
 
@@ -62,8 +57,6 @@ TROUBLED = """streaming {
   } }
 }"""
 
-STATUS = "document.getElementById('status').innerText"
-RANGE = "document.querySelector('#channels nav span').innerText"
 
 FOCUSED = """(() => {
   const one = document.activeElement
@@ -88,28 +81,6 @@ async def chromium() -> AsyncIterator[Browser]:
     """Start one browser for all tests, each of which opens its own page."""
     async with Browser() as running:
         yield running
-
-
-@asynccontextmanager
-async def serving(
-    state: State, port: int = -1, shown: Options | None = None, source: MonitoringSource | None = None
-) -> AsyncIterator[str]:
-    """Serve the monitoring port of a node with this state. `shown` overrides the options that its endpoints report."""
-    options = Options(cluster_id="orders", host=HOST, http_port=port, nats_urls=("nats://h:1",))
-    monitoring = Monitoring(options, source or MonitoringSource(state, shown or options), None)
-    opened, accepting = await open_port(HOST, port)
-    monitoring.start()
-    monitoring.serve(opened, accepting)
-    try:
-        yield opened.url + PATH
-    finally:
-        await monitoring.stop()
-
-
-async def search(page: Page, text: str) -> None:
-    """Replace the content of the search field."""
-    await page.run("search.focus(), search.select()")
-    await page.type(text)
 
 
 @pytest.mark.spec("O342")
@@ -170,7 +141,7 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
     await page.until(ROWS.format("nodes"), lambda found: len(found) == 3 and all("\u2013" not in row for row in found))
     await page.until("problems.hidden || problems.innerText.includes('event loop was busy')")
     await banner(page)
-    assert await page.run(STATUS) == "Live"
+    await page.until(STATUS, "Live".__eq__)
 
     async with await RawClient.connect(troubled.url, "shop", cluster_id=CLUSTER_ID) as client:
         slow = await client.subscribe("short", durable_name="slow")
@@ -193,7 +164,7 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
             (f'node "{first.node_id}"', "cannot reach"),
         )
         await check_status(leader.monitoring_url, shown)
-        assert await page.run(STATUS) == "Live"
+        await page.until(STATUS, "Live".__eq__)
         consumers = {
             ("slow", "1", "0", "0", "offline, behind, see problems"),
             ("graphs", "0", "0", "1", "caught up, gave up 1"),
@@ -209,7 +180,7 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
     await page.until(BANNER, lambda found: "not connected" in found[0][1])
     page = await chromium.open(second.monitoring_url + PATH, features={"prefers-color-scheme": "dark"})
     shown = await page.until(BANNER, lambda found: any("no leader" in text for _, text, _ in found))
-    assert await page.run(STATUS) == "No leader"
+    await page.until(STATUS, "No leader".__eq__)
     assert await page.run(FAINT) == []
     await check_status(second.monitoring_url, [row for row in shown if "no leader" in row[1]])
     await page.until(ROWS.format("nodes"), lambda found: [row[2] for row in found].count("unreachable") == 2)
@@ -299,7 +270,7 @@ async def test_console_sorts_all_clients_by_their_publish_rates(chromium: Browse
     node.add("many", 5000, 50_000)
     node.add(HOSTILE, 20, 900_000, is_closed=True)
     node.source.rest = replace(NO_INTERNALS, delivery=DeliveryStatistics(0, 0, 0, 0, 0, 0))
-    since = time.strftime("%b %d", time.localtime(FIRST_PUBLISH_NS / 1e9))
+    since = time.strftime("%b %d", time.gmtime(FIRST_PUBLISH_NS / 1e9))
     many = ["many", "0", "500", "4.9 KiB", "5,000", "49 KiB", since]
     large = [HOSTILE, "closed", "2", "88 KiB", "20", "879 KiB", since]
     async with serving(node.state, source=node.source) as url:
@@ -420,35 +391,6 @@ async def test_console_shows_a_lost_connection_and_recovers(chromium: Browser) -
         await page.until(STATUS, lambda text: text == "Live")
         await rows(page, "channels", 0)
         assert "not connected to the node" not in await page.run("problems.innerText")
-
-
-@asynccontextmanager
-async def behind_a_password(url: str) -> AsyncIterator[str]:
-    """Run a proxy that demands basic authentication, and yield its URL for `url`, with the credentials in it."""
-    origin = url.removesuffix(PATH)
-
-    async def forward(request: web.Request) -> web.StreamResponse:
-        if request.headers.get("Authorization") != f"Basic {b64encode(b'user:password').decode()}":
-            return web.Response(status=401, headers={"WWW-Authenticate": 'Basic realm="console"'})
-        async with session.get(origin + request.raw_path.removeprefix("/stan"), allow_redirects=False) as answer:
-            headers = {name: text for name, text in answer.headers.items() if name.startswith(("Content-", "Location"))}
-            response = web.StreamResponse(status=answer.status, headers=headers)
-            with suppress(ConnectionError):
-                await response.prepare(request)
-                async for data in answer.content.iter_any():
-                    await response.write(data)
-        return response
-
-    app = web.Application()
-    app.router.add_get("/stan/{path:.*}", forward)
-    proxy = web.AppRunner(app, handler_cancellation=True)
-    await proxy.setup()
-    async with ClientSession(auto_decompress=False) as session:
-        try:
-            await web.TCPSite(proxy, HOST, 0).start()
-            yield f"http://user:password@{HOST}:{proxy.addresses[0][1]}/stan{PATH}"
-        finally:
-            await proxy.cleanup()
 
 
 async def test_console_works_with_credentials_in_its_url(chromium: Browser) -> None:

@@ -41,6 +41,7 @@ class Chart {
     this.floor = floor
     this.points = []
     this.drawn = 0
+    this.isExpired = false // whether the last point is too old to be called "now"
     const keys = createElement("span", "keys")
     figure.querySelector("figcaption").append(keys)
     this.lines = lines.map(({ name, field, text }, index) => {
@@ -75,8 +76,17 @@ class Chart {
     this.draw()
   }
 
+  // Removes the current values, and labels the x-axis with times of day, until the next point is added.
+  expire() {
+    this.isExpired = true
+    for (const line of this.lines) setText(line.value, UNKNOWN)
+    this.draw()
+  }
+
   add(event) {
     const now = Date.now()
+    if (this.isExpired) this.drawn = 0
+    this.isExpired = false
     const values = this.lines.map(({ field }) => event[field])
     this.points = this.points.filter((point) => point.at > now - SPAN_MS)
     this.points.push({ at: now, values })
@@ -102,8 +112,10 @@ class Chart {
       svgElement("path", { class: "grid", d: `M${left} ${y(value)}H${width}` }),
       svgElement("text", { x: left - 6, y: Number(y(value)) + 4, "text-anchor": "end" }, label(value)),
     ])
-    drawn.push(svgElement("text", { x: left, y: HEIGHT - 2 }, `${Math.round(span / 60000)} min ago`))
-    drawn.push(svgElement("text", { x: width, y: HEIGHT - 2, "text-anchor": "end" }, "now"))
+    const hasTimes = this.isExpired && end > 0
+    const start = hasTimes ? utcTime(end - span) : `${Math.round(span / 60000)} min ago`
+    drawn.push(svgElement("text", { x: left, y: HEIGHT - 2 }, start))
+    drawn.push(svgElement("text", { x: width, y: HEIGHT - 2, "text-anchor": "end" }, hasTimes ? utcTime(end) : "now"))
     this.lines.forEach((line, index) => {
       let path = ""
       let before = -Infinity

@@ -1,7 +1,7 @@
 // The table of clients and their publish rates and totals.
 
 const TOP_CLIENTS = 100
-const DAY_MS = 24 * 3600 * 1000
+const TOTALS_NOTE = "Totals count from a client's first publish to the current leader."
 
 // Only the leader measures rates. Those that a node has reported before it lost the leadership are out of date.
 function publishColumn(title, field, format) {
@@ -34,8 +34,8 @@ function totalSummary(client) {
 function timeOrDate(milliseconds) {
   if (milliseconds == null) return UNKNOWN
   const time = new Date(milliseconds)
-  if (Date.now() - milliseconds < DAY_MS) return time.toLocaleTimeString("en", { timeStyle: "short", hourCycle: "h23" })
-  return time.toLocaleDateString("en", { month: "short", day: "numeric" })
+  if (Date.now() - milliseconds < DAY_MS) return `${time.toISOString().slice(11, 16)} UTC`
+  return time.toLocaleDateString("en", { month: "short", day: "numeric", timeZone: "UTC" })
 }
 
 function readClient(entry) {
@@ -51,15 +51,26 @@ function readClient(entry) {
   }
 }
 
+function clientWithoutRates(client) {
+  return { ...client, msgs: null, bytes: null }
+}
+
 // A round over thousands of clients takes long, and misses those that have closed. Each poll therefore also has the
 // server rank all clients.
 class ClientScan extends Scan {
   // `column()` returns the column by which the table is sorted.
   constructor({ column, ...options }) {
-    super("clientsz?rates=1&", "clients", { ...options, toItem: readClient, parameter: "client" })
+    const items = { toItem: readClient, withoutRates: clientWithoutRates }
+    super("clientsz?rates=1&", "clients", { ...options, ...items, parameter: "client" })
     this.column = column
     this.closed = []
     this.note = ""
+  }
+
+  forgetRates() {
+    this.closed = this.closed.map(clientWithoutRates)
+    this.note = TOTALS_NOTE
+    super.forgetRates()
   }
 
   async readPage(offset) {
@@ -70,7 +81,7 @@ class ClientScan extends Scan {
     this.closed = entries.filter((one) => one.is_closed).map((one) => ({ ...readClient(one), key: one.id }))
     const { closed_msgs_per_s: msgs, closed_bytes_per_s: size } = top
     this.note = [
-      "Totals count from a client's first publish to the current leader.",
+      TOTALS_NOTE,
       msgs ? `All closed clients: ${ackRate(msgs)} messages/s, ${bytes(size)}/s.` : "",
       top.is_partitioned ? "Rates and totals cover only the channels that this server owns." : "",
     ].join(" ").trim()

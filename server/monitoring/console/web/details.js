@@ -55,6 +55,8 @@ class Details {
     const onSelect = (seq) => this.browser.load({ seq }).then(() => byId("messages").scrollIntoView())
     this.members = new Table(byId("members"), MEMBER_COLUMNS, { sort: 1 })
     this.pending = new Table(byId("pending"), PENDING_COLUMNS, { sort: 0, onSelect })
+    this.oldestMessage = new OldestMessage(this.browser)
+    this.watch = new ViewWatch({ onReply: (reply) => this.update(reply), onExpiry: (reply) => this.expire(reply) })
     place.onChange(() => {
       if (linkTo(place.view) !== this.viewLink) this.open()
       else followMessagePlace(this.browser)
@@ -63,35 +65,39 @@ class Details {
     this.open()
   }
 
-  async open() {
+  open() {
     const query = this.query = place.view
     this.viewLink = linkTo(query)
-    const isConsumer = "consumer" in query || "name" in query
+    const isConsumer = this.isConsumer = "consumer" in query || "name" in query
+    this.watch.open(query)
     document.body.dataset.view = query.channel ? (isConsumer ? "consumer" : "channel") : "overview"
     banner.restrict(query.channel, isConsumer ? Number(query.consumer ?? -1) : 0)
     this.browser.clear(query.channel, isConsumer ? 1 : PAGE_MESSAGES) // also stops a search
     if (!query.channel) return pageTitle.setView()
     byId("to-overview").href = place.overviewLink
     this.backlog.clear()
+    this.oldestMessage.clear()
     this.show({})
     scrollTo(0, 0)
     byId("details-title").focus()
-    for (let isFirst = true; query === this.query; await wait(PAUSE_MS)) {
-      if (document.hidden && !isFirst) continue
-      const reply = await readConsole("details", { ...query, leader: 1 })
-      if (query !== this.query) return
-      this.show(reply)
-      if (isConsumer) this.backlog.add(reply)
-      const start = reply.consumer ? { seq: reply.consumer.oldest } : readMessagePlace()
-      if (isFirst && reply.limits) this.browser.load(start)
-      isFirst &&= !reply.limits
-    }
+  }
+
+  update(reply) {
+    this.show(reply)
+    if (this.isConsumer) this.backlog.add(reply)
+    if (reply.consumer) this.oldestMessage.follow(reply.consumer)
+    else if (!this.isConsumer && reply.limits && !this.browser.isOpen) this.browser.load(readMessagePlace())
+  }
+
+  expire(reply) {
+    this.show(reply)
+    this.backlog.expire()
   }
 
   show(reply) {
     const { consumer, activity, error, dead_letters: deadLetters } = reply
     const { channel } = this.query
-    if (consumer) banner.restrict(channel, this.query.consumer = consumer.id)
+    if (consumer) banner.restrict(channel, consumer.id, consumer.title)
     setText(byId("details-title"), `Channel "${channel}"${consumer ? `, ${consumer.title}` : ""}`)
     pageTitle.setView(consumer?.title ?? this.query.name ?? this.query.consumer, channel)
     for (const [id, name] of [["to-channel", channel], ["to-dead-letters", deadLetters]]) {

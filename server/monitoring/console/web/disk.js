@@ -69,26 +69,29 @@ class Disk {
     this.table = new Table(byId("growth"), GROWTH_COLUMNS, { sort: 2 })
     this.usedBytes = null
     this.nodeId = "" // behind a load balancer, this may not be the node that sends the events
+    this.document = null
+    this.feed = new Feed("disk use", () => this.forgetRates())
+    this.poller = new Poller(this.feed, () => this.poll(), DISK_POLL_MS)
   }
 
   // Polls only while the section is displayed, because each request makes the node measure its directories.
-  async run(shouldPoll) {
-    for (;;) {
-      const isDue = shouldPoll() && byId("disk").offsetParent
-      if (isDue) await this.load()
-      await wait(isDue ? DISK_POLL_MS : 200)
-    }
+  run(shouldPoll) {
+    return this.poller.run(() => shouldPoll() && byId("disk").offsetParent)
   }
 
-  async load() {
-    try {
-      const options = { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" }
-      const response = await fetchFromNode(`diskz?limit=${DISK_ROWS}`, options)
-      if (!response.ok) throw new Error((await response.text()).trim())
-      this.show(await response.json())
-    } catch (error) {
-      setText(byId("disk-notes"), `Not up to date: ${error.message}`)
-    }
+  async poll() {
+    const document = await this.poller.read(fetchFromNode, `diskz?limit=${DISK_ROWS}`)
+    this.feed.check()
+    this.document = document
+    this.show(document)
+  }
+
+  // Keeps the sizes, but removes the growth rates and the forecasts that follow from them.
+  forgetRates() {
+    if (!this.document) return
+    const volumes = this.document.volumes.map((one) => (one.outlook === "full" ? one : { ...one, outlook: "unknown" }))
+    const channels = this.document.channels.map(({ name, bytes: size }) => ({ name, bytes: size }))
+    this.show({ ...this.document, volumes, channels })
   }
 
   show({ node_id: nodeId, notes, volumes, channels, total_channels: total }) {

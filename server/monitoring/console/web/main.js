@@ -7,8 +7,6 @@ const ANNOUNCE_MS = 500
 const overview = new Overview()
 const traffic = new LeaderTraffic()
 const search = byId("search")
-let isLive = false
-let lastEventAt = null
 let serverId = ""
 let announceTimer = 0
 
@@ -29,6 +27,7 @@ const tables = {
 }
 const channels = new Scan("channelsz?subs=1&progress=1&", "channels", {
   toItem: readChannel,
+  withoutRates: channelWithoutRates,
   done: () => showChannels(),
   parameter: "channel",
   shown: () => new Set([...tables.channels.shown, ...tables.consumers.shown].map((one) => one.channel ?? one.name)),
@@ -38,6 +37,37 @@ const clients = new ClientScan({
   done: () => showClients(),
   shown: () => tables.clients.shown.filter((one) => !one.isClosed).map((one) => one.id),
 })
+const pollers = [channels, clients, traffic, details.watch].map((one) => one.poller)
+const live = new LiveStatus(traffic, { onEventsExpiry: () => overview.forgetRates(), onLeaderChange: pollNewLeader })
+addStamps()
+
+// Gives each part of the page the time of its data.
+function addStamps() {
+  const { events, reports } = live
+  live.stamp(byId("node").parentElement, [events])
+  live.stamp(byId("totals").parentElement, [events])
+  for (const id of ["throughput", "writes"]) live.stamp(byId(id), [events])
+  for (const id of ["problems", "nodes", "copies", "moves"]) live.stamp(byId(id), [events, reports])
+  for (const id of ["disk", "growth"]) live.stamp(byId(id), [disk.feed])
+  for (const id of ["details", "backlog", "pending", "members"]) live.stamp(byId(id), [details.watch.feed])
+
+  const rowTime = (scan, table, key) => ({ oldestRow: () => scan.oldest(table.shown.map(key)) })
+  live.stamp(byId("channels"), [channels.feed], rowTime(channels, tables.channels, (one) => one.key))
+  live.stamp(byId("consumers"), [channels.feed], rowTime(channels, tables.consumers, (one) => one.channel))
+  live.stamp(byId("clients"), [clients.feed], rowTime(clients, tables.clients, (one) => one.key))
+
+  // These totals do not come from the events.
+  const ofAllChannels = { isQuiet: true, oldestRow: () => channels.oldestOfAll() }
+  for (const label of ["Lag", "Lost"]) live.stamp(overview.box(label), [channels.feed], ofAllChannels)
+  live.stamp(overview.box("Disk use"), [disk.feed], { isQuiet: true })
+}
+
+// The previous leader's rates no longer apply, and a request that waits for it may never be answered.
+function pollNewLeader() {
+  traffic.clear()
+  for (const source of [channels, clients, details.watch]) source.forgetRates()
+  for (const poller of pollers) poller.restart()
+}
 
 // Returns a predicate that tests whether any of its arguments, as it is displayed, matches the search field.
 function matcher() {
@@ -110,27 +140,17 @@ function announceResults() {
   if (isLoading) announceTimer = setTimeout(announceResults, ANNOUNCE_MS)
 }
 
-// `alert` replaces "Live". It says why the page is not connected, or that the node knows of nobody who serves clients.
-function setLive(now, alert) {
-  isLive = now
-  document.body.classList.toggle("is-lost", !now)
-  byId("status").classList.toggle("alert", now && Boolean(alert))
-  setText(byId("status"), alert || "Live")
-}
-
 function handleEvent(event) {
   if (serverId && serverId !== event.server_id) for (const scan of [channels, clients]) scan.clear()
   serverId = event.server_id
-  lastEventAt = new Date()
-  if (!isLive) overview.loadHistory()
+  if (!live.isConnected) overview.loadHistory()
+  live.show(event)
   const diskBytes = disk.nodeId === event.node_id ? disk.usedBytes : null
   overview.show({ ...traffic.complete(event), disk_bytes: diskBytes }, sums())
   banner.show(event)
   clusterTables.show(event)
-  const alert = event.state === "FT_STANDBY" ? "No active server" : "No leader"
-  const ignoresLeader = (one) => one.kind === "diverged" && one.node === event.node_id
-  const lacksLeader = event.problems.some((one) => one.kind === "no_quorum" || ignoresLeader(one))
-  setLive(true, lacksLeader ? alert : "")
+  setText(byId("consumers-note"), givenUpNote(overview.countedSince))
+  live.draw()
 }
 
 // Handles the events of one connection. Always throws in the end, because the response never finishes normally.
@@ -174,8 +194,9 @@ async function stayConnected() {
     } catch (error) {
       console.info(`events: ${error.message}`)
       const known = /^\d{3} /.test(error.message) ? ` (${error.message})` : ""
-      const state = lastEventAt ? `Connection lost at ${utcDateTime(lastEventAt).replace(/\.\d+/, "")}` : "Not connected"
-      setLive(false, document.hidden ? "Connecting…" : `${state}, retrying${known}`)
+      const { readAt } = live.events
+      const state = readAt ? `Connection lost at ${utcTime(readAt)}` : "Not connected"
+      live.showDisconnected(document.hidden ? "Connecting…" : `${state}, retrying${known}`)
       if (!document.hidden) banner.showDisconnected()
     }
     document.removeEventListener("visibilitychange", hide)
@@ -187,8 +208,10 @@ search.addEventListener("input", changeFilter)
 search.value = place.get("filter")
 announceResults()
 startKeyboard()
-const shouldPoll = () => isLive && !document.hidden
+const shouldPoll = () => live.isConnected && !document.hidden
 stayConnected()
-channels.run(shouldPoll)
-clients.run(shouldPoll)
+channels.poller.run(shouldPoll)
+clients.poller.run(shouldPoll)
+traffic.poller.run(() => shouldPoll() && traffic.isNeeded)
+details.watch.poller.run(() => !document.hidden && details.query.channel)
 disk.run(shouldPoll)

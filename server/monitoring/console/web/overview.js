@@ -51,6 +51,7 @@ class Overview {
       new Chart(byId("writes"), [{ name: "average", field: "journal_write_ms", text: milliseconds }], 1),
     ]
     this.isServing = false // whether the page has the statistics of the node that serves clients
+    this.countedSince = null // the Unix time from which that node counts dead letters and dropped messages
     this.serverId = "" // of the node that sends the events
     this.historyAt = -Infinity
   }
@@ -70,6 +71,17 @@ class Overview {
     }
   }
 
+  // Removes the rates, after the events have stopped.
+  forgetRates() {
+    for (const label of ["Redelivered", "In", "Out"]) setText(this.box(label).querySelector("dd"), UNKNOWN)
+    for (const chart of this.charts) chart.expire()
+  }
+
+  // Returns the element that has the total with this label.
+  box(label) {
+    return this.totals.find(({ box }) => box.firstChild.textContent === label).box
+  }
+
   // `consumers` holds the total `lag` and `lost` of all consumers. Both are null until all channels have been read.
   show(event, consumers) {
     const role = event.role ? `${event.role} ` : ""
@@ -81,6 +93,7 @@ class Overview {
     setText(byId("writes-title"), `Journal write${event.node_id ? ` on node ${printable(event.node_id)}` : ""}, ms`)
     this.serverId = event.server_id
     this.isServing = event.pending != null
+    this.countedSince = event.counted_since
     for (const { box, value, text, isServing, isFault } of this.totals) {
       setText(value, text(event, consumers))
       value.classList.toggle("alert", isFault && /[1-9]/.test(value.textContent))

@@ -14,6 +14,10 @@ const DISCONNECTED = {
   advice: "Check that the node is running, or open the console of another node",
 }
 
+function placeOf(channel, consumerTitle) {
+  return `channel "${channel}", ${consumerTitle}`
+}
+
 class Banner {
   constructor() {
     this.all = []
@@ -29,18 +33,31 @@ class Banner {
   }
 
   // If `channel` is given, hides the warnings about nodes, and the problems of other channels and consumers.
-  restrict(channel, consumerId) {
+  restrict(channel, consumerId, consumerTitle) {
     this.channel = channel
     this.consumerId = consumerId
+    this.consumerTitle = consumerTitle
     this.draw(this.all)
   }
 
   // Returns whether a problem concerns this consumer. A follower has no other sign that it gives up messages.
-  mentions({ channel, name }) {
+  mentions({ channel, title, type, lost }) {
     return this.problems.some((one) => {
-      const part = one.place.slice(`channel "${channel}"`.length)
-      return one.channel === channel && CONSUMER_KINDS.includes(one.kind) && part.includes(`"${name}"`)
+      if (!CONSUMER_KINDS.includes(one.kind) || one.place !== placeOf(channel, title)) return false
+      if (type !== "plain") return true
+
+      // One client's plain subscriptions share a title, so only their own values tell which one is meant.
+      if (one.kind === "lost") return lost > 0
+      return !one.consumer_id && !isGivenUpCounted()
     })
+  }
+
+  // Returns whether a problem of the open channel concerns another consumer than the open one.
+  isOfOtherConsumer({ kind, channel, place: where, consumer_id: id }) {
+    if (!this.consumerId) return false
+    if (id) return id !== this.consumerId
+    const namesConsumer = CONSUMER_KINDS.includes(kind) && where !== `channel "${channel}"`
+    return namesConsumer && where !== placeOf(channel, this.consumerTitle)
   }
 
   // A hidden banner means that all is well, which the page cannot know without a connection.
@@ -51,8 +68,10 @@ class Banner {
   // Rows are updated in place, so that the user can select a command while a count beside it changes.
   draw(all) {
     this.all = all
-    const isOther = (one) => this.consumerId && one.consumer_id && one.consumer_id !== this.consumerId
-    const isRelevant = (one) => (one.channel ? one.channel === this.channel && !isOther(one) : one.severity === "error")
+    const isRelevant = (one) => {
+      if (!one.channel) return one.severity === "error"
+      return one.channel === this.channel && !this.isOfOtherConsumer(one)
+    }
     const problems = this.channel ? all.filter(isRelevant) : all
     byId("problems").hidden = !problems.length
     setText(byId("problems-count"), problems.length ? plural(problems.length + this.omitted, "problem") : "")
