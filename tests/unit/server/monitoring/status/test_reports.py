@@ -2,9 +2,11 @@
 
 import hmac
 import json
+from dataclasses import replace
 
 import pytest
 
+from server.monitoring.status.backup_time import ClusterBackup
 from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import CURRENT_NS, SENDERS_MAX, NodeReports
@@ -24,6 +26,15 @@ def test_report_is_current_until_it_expires():
     assert [reports.receive(message, 0), reports.receive(message, 1)] == [True, False]
     assert reports.current(CURRENT_NS) == {"a": NodeReport(NODE)}
     assert reports.current(CURRENT_NS + 1) == {}
+
+
+def test_newest_backup_is_omitted_rather_than_the_whole_report():
+    reports = NodeReports(b"", "subject")
+    shorter = reports.encode(NodeReport(NODE), 1000)
+    longer = NodeReport(replace(NODE, newest_backup=ClusterBackup("5ca1ab1e", "b", 9)))
+    assert reports.encode(longer, len(shorter)) == shorter
+    reports.receive(reports.encode(longer, 1000), 0)
+    assert reports.current(0) == {"a": longer}
 
 
 @pytest.mark.spec("O352")
