@@ -30,7 +30,7 @@ BUSY_DIVISOR: Final = 8
 """On a busy loop, a slice grows to the time of the other work divided by this, so that the search does not starve."""
 
 SLICE_MESSAGES: Final = 128
-"""The number of a block's messages that are compared between two readings of the clock."""
+"""The number of a block's messages that may be ruled out between two readings of the clock."""
 
 
 class PayloadPattern(Protocol):
@@ -163,10 +163,16 @@ class SearchStep:
                 stop = min(start + SLICE_MESSAGES, end)
                 part = messages[start - first_seq : stop - first_seq]
                 for seq, message in enumerate(part, start):
-                    if pattern.may_be_in(message) and pattern.is_in(payload(message)):
+                    if not pattern.may_be_in(message):
+                        continue
+                    if pattern.is_in(payload(message)):
                         self._add(seq, message)
                         if self._is_over:
                             return
+
+                    # A pattern's exact comparison can take longer than a whole slice.
+                    self.next = seq + 1
+                    yield
                 self.next = stop
                 yield
 

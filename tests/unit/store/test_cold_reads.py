@@ -14,7 +14,7 @@ from store.lmdb.reading.check import check_file
 from store.lmdb.writing import deletion
 from store.lmdb.writing.transaction import Patch
 from store.persistence.loads import LoadUse
-from store.persistence.search import LiteralBytes, PayloadQuery, SearchStep
+from store.persistence.search import SLICE_MAX_NS, LiteralBytes, PayloadQuery, SearchStep
 from tests.support.stores.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
 from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SIZES, Pair
@@ -155,6 +155,23 @@ def test_payload_search_reads_each_block_once_and_displaces_no_subscriber(pair, 
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
     assert (pair.store.reads._cache, pair.store.reads.has_missed) == ({}, False)
     assert len(pair.store.reads._loader._memory._loads[LoadUse.CURRENT]) == 1
+
+
+@pytest.mark.spec("O1471")
+def test_payload_search_can_pause_after_each_slow_comparison(pair):
+    pattern = Mock()
+    pattern.is_in.return_value = False
+
+    def clock_ns():
+        return pattern.is_in.call_count * SLICE_MAX_NS
+
+    step = SearchStep(pair.store.reads, pair.channel, PayloadQuery(pattern, range(1, 31), 99, 10**6))
+    pauses = []
+    for load in step.run(clock_ns):
+        if load is None:
+            pauses.append(pattern.is_in.call_count)
+        pair.run()
+    assert pauses == list(range(1, 31))
 
 
 @pytest.mark.spec("O993")
