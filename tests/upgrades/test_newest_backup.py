@@ -1,5 +1,7 @@
 """The cluster's newest backup is known in a cluster with the last release, and needs no feature level."""
 
+import shutil
+
 import pytest
 
 from server.storage.directory.last_backup import CLUSTER_BACKUP_FILE
@@ -10,12 +12,16 @@ from tests.support.servers.three_nodes import ThreeNodes
 __all__ = ["former"]
 
 
+def has_record(node):
+    return any(node.log_path.rglob(CLUSTER_BACKUP_FILE))
+
+
 def status(node):
     (row,) = in_process("status", "--json", "--monitor", node.monitoring_url).document
     return row
 
 
-@pytest.mark.spec("O1455")
+@pytest.mark.spec("O1455", "O1470")
 def test_backup_of_a_node_of_the_last_release_is_remembered_and_permits_a_downgrade(former, tmp_path):
     cluster = ThreeNodes(is_patient=True, monitoring=True)
     old, new, downgraded = cluster.nodes.values()
@@ -24,7 +30,7 @@ def test_backup_of_a_node_of_the_last_release_is_remembered_and_permits_a_downgr
         used = levels(new)[1]
         done = admin_of(former, "backup", "--dir", str(old.directory), str(tmp_path / "backup"))
         assert done.status == 0, done
-        cluster.wait_until((downgraded.directory / CLUSTER_BACKUP_FILE).exists, "the record")
+        cluster.wait_until(lambda: has_record(downgraded) and has_record(new), "the record")
         assert levels(new)[1] == used
 
         downgraded.stop()
@@ -42,3 +48,14 @@ def test_backup_of_a_node_of_the_last_release_is_remembered_and_permits_a_downgr
 
         cluster.wait_until(lambda: versions().get(new.node_id), "a report")
         assert status(downgraded)["version"] == NEWEST_VERSION
+
+        # A script deletes the data by the names that the last release uses, and restores with that release.
+        new.kill()
+        shutil.rmtree(new.log_path)
+        for known in old.directory.iterdir():
+            if known.is_dir():
+                shutil.rmtree(new.directory / known.name, ignore_errors=True)
+            else:
+                (new.directory / known.name).unlink(missing_ok=True)
+        done = admin_of(former, "restore", str(tmp_path / "backup"), "--dir", str(new.directory))
+        assert done.status == 0, done

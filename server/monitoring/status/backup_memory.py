@@ -61,17 +61,17 @@ class BackupMemory:
         if self._is_loaded and self.newest in (None, self._stored):
             return
         layout = self._source.storage_layout()
-        if layout is None or layout.data is None:
+        if layout is None or layout.journal is None:
             return
 
         if not self._is_loaded:
-            fields = await asyncio.wrap_future(start_in_thread(partial(read_cluster_backup, layout.data)))
+            fields = await asyncio.wrap_future(start_in_thread(partial(read_cluster_backup, layout.journal)))
             self._is_loaded = True
             if fields is not None:
                 self._load(ClusterBackup(*fields))
         elif self.newest is not None and not self._source.status().damage:  # the directory may have been wiped
             backup = self.newest
-            write = partial(record_cluster_backup, layout.data, backup.cluster, backup.node, backup.time_s)
+            write = partial(record_cluster_backup, layout.journal, backup.cluster, backup.node, backup.time_s)
             if await asyncio.wrap_future(start_in_thread(write)):
                 self._stored = backup
 

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from server.storage.directory.last_backup import CLUSTER_BACKUP_FILE, LAST_BACKUP_FILE, read_cluster_backup
+from server.storage.directory.location import read_record
 from tests.support.commands.admin_process import in_process, stan_admin
 from tests.support.monitoring import browser
 from tests.support.monitoring.console_page import OVERFLOWING, PATH
@@ -108,10 +109,12 @@ async def test_console_and_status_show_the_newest_backup_of_the_cluster(tmp_path
             assert page.complaints == []
 
             # After a power failure, one node starts alone, and has nobody to learn from.
-            def is_stored():
-                return read_cluster_backup(other.directory)[1:] == (backed_up.node_id, time_s)
+            journal = read_record(other.directory).journal_directory
 
-            wait_until(lambda: (other.directory / CLUSTER_BACKUP_FILE).exists() and is_stored(), "the record", other)
+            def is_stored():
+                return read_cluster_backup(journal)[1:] == (backed_up.node_id, time_s)
+
+            wait_until(lambda: (journal / CLUSTER_BACKUP_FILE).exists() and is_stored(), "the record", other)
             for one in (backed_up, leader, other):
                 one.kill()
             other.spawn()
@@ -133,14 +136,14 @@ async def test_console_and_status_show_the_newest_backup_of_the_cluster(tmp_path
         # A later backup has data that a restore of the first one discards, even if its record is left behind.
         back_up(leader, tmp_path / "later")
         shift_record(leader.directory, 600)
-        cluster.wait_until(lambda: read_cluster_backup(other.directory)[2] > older_s + 500, "the later backup")
-        left_behind = (other.directory / CLUSTER_BACKUP_FILE).read_bytes()
+        cluster.wait_until(lambda: read_cluster_backup(journal)[2] > older_s + 500, "the later backup")
+        left_behind = (journal / CLUSTER_BACKUP_FILE).read_bytes()
         for one in (backed_up, leader, other):
             one.kill()
             one.wipe()
         identity = ("--clustered", "--node-id", other.node_id, "--log-path", other.log_path)
         admin("restore", tmp_path / "backup", "--dir", other.directory, *identity)
-        (other.directory / CLUSTER_BACKUP_FILE).write_bytes(left_behind)
+        (journal / CLUSTER_BACKUP_FILE).write_bytes(left_behind)
         other.start()
-        cluster.wait_until(lambda: read_cluster_backup(other.directory)[1:] == (other.node_id, older_s), "the restore")
+        cluster.wait_until(lambda: read_cluster_backup(journal)[1:] == (other.node_id, older_s), "the restore")
         assert row_of(other)["newest_backup"] == older_s

@@ -25,7 +25,7 @@ def peer(node_id, last_backup_s=None, newest=None, **more):
 
 
 def memory_in(directory):
-    return BackupMemory(MonitoringSource(None, GROUPED, layout=StorageLayout(data=directory)))
+    return BackupMemory(MonitoringSource(None, GROUPED, layout=StorageLayout(journal=directory)))
 
 
 def shown(memory):
@@ -101,7 +101,7 @@ async def test_invalid_file_is_ignored(tmp_path, contents):
 @pytest.mark.asyncio
 async def test_file_is_written_later_if_the_directory_is_damaged_or_the_write_fails(tmp_path):
     directory = tmp_path / "data"
-    source = MonitoringSource(None, GROUPED, layout=StorageLayout(data=directory))
+    source = MonitoringSource(None, GROUPED, layout=StorageLayout(journal=directory))
     memory, healthy = BackupMemory(source), source.process
     await memory.synchronize()
     memory.update(OWN, [peer("b", 9)], ())
