@@ -134,7 +134,7 @@ async def test_odd_old_and_mistyped_urls_work_behind_a_proxy(chromium: Browser) 
         await chromium.open("about:blank")  # ends the stream of events, for which the proxy would wait
 
 
-@pytest.mark.spec("O1464")
+@pytest.mark.spec("O1464", "O1472")
 async def test_search_and_found_message_survive_back_forward_and_a_reload(chromium: Browser) -> None:
     with ServerProcess(store="MEMORY", monitoring=True, options=("-console_payloads",)) as server:
         async with await RawClient.connect(server.url, "shop") as client:
@@ -168,4 +168,18 @@ async def test_search_and_found_message_survive_back_forward_and_a_reload(chromi
         await rows(page, "channels", 1)
         await page.run("history.back()")
         await page.until(f"messages.checkVisibility() && {SHOWN}", lambda found: found == list(range(1, 11)))
+        assert page.complaints == []
+
+        # A link shows the message that was found, and leaves the search to the user. Firefox 115 lacks this function.
+        await page.call("Page.addScriptToEvaluateOnNewDocument", source="delete AbortSignal.any")
+        await chromium.open("about:blank")
+        link = urlencode({"channel": "orders", "contains": ODD, "seq": 55})
+        page = await chromium.open(f"{server.monitoring_url}{PATH}#{link}")
+        await page.until(SHOWN, list(range(55, 61)).__eq__)
+        assert await page.run("contains.value") == ODD
+        await page.run("location.hash = 'channel=orders&contains=other&seq=41'")
+        await page.until(SHOWN, list(range(41, 51)).__eq__)
+        assert [url for url in page.requests[1:] if "search" in url or "contains" in url] == []
+        await page.run("document.getElementById('find').click()")
+        await page.until(SHOWN, [1, 2, 3, 4, 6, 7, 8, 9, 11, 12].__eq__)
         assert page.complaints == []

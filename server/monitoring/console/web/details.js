@@ -86,7 +86,7 @@ class Details {
     this.show(reply)
     if (this.isConsumer) this.backlog.add(reply)
     if (reply.consumer) this.oldestMessage.follow(reply.consumer)
-    else if (!this.isConsumer && reply.limits && !this.browser.isOpen) this.browser.load(readMessagePlace())
+    else if (!this.isConsumer && reply.limits && !this.browser.isOpen) loadMessagePlace(this.browser)
   }
 
   expire(reply) {

@@ -32,7 +32,8 @@ function rememberLink(event) {
   if (!link || opensElsewhere) return
   const section = link.closest("section")
   const href = link.getAttribute("href")
-  history.replaceState({ sectionId: section.id, href, index: linksTo(section, href).indexOf(link) }, "")
+  const index = linksTo(section, href).indexOf(link)
+  history.replaceState({ ...history.state, sectionId: section.id, href, index }, "")
 }
 
 // Focuses the remembered link. Its row can arrive later, or move while the list is loading, so the focus follows it

@@ -7,6 +7,16 @@ const PAUSE_FACTOR = 4 // each pause is at least this many times as long as the 
 
 const wait = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds))
 
+// Returns a signal that aborts with `signal`, or after the timeout. Firefox 115 and Safari 16 lack `AbortSignal.any`.
+function withTimeout(signal) {
+  const aborter = new AbortController()
+  const abort = () => aborter.abort()
+  if (signal.aborted) abort()
+  signal.addEventListener("abort", abort, { signal: aborter.signal })
+  setTimeout(abort, TIMEOUT_MS)
+  return aborter.signal
+}
+
 class Poller {
   // `poll()` sends its requests with `read`. It may return true to be called again after only a short pause.
   constructor(feed, poll, pauseMs = PAUSE_MS) {
@@ -59,7 +69,7 @@ class Poller {
 
   // Returns the parsed JSON that `send` has fetched. With `mayBeMissing`, returns null for status 404.
   async read(send, url, { mayBeMissing = false } = {}) {
-    const signal = AbortSignal.any([this.aborter.signal, AbortSignal.timeout(TIMEOUT_MS)])
+    const signal = withTimeout(this.aborter.signal)
     let began = performance.now()
     const response = await send(url, { signal, cache: "no-store" })
     if (response.headers.has("Stan-Fallback")) began = performance.now() // until now, the node waited for the leader
