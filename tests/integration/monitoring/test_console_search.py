@@ -68,7 +68,7 @@ async def test_console_search_can_be_cancelled_and_continued() -> None:
             assert "Stopped before message 101" in await page.run(f"cancel.click(), release(), {NOTE}")
 
             await page.run(CONTINUE)
-            expected = 'Searched 125 messages for "<img src=x> größe\\u202e", and found 12.'
+            expected = 'Searched 125 messages (1 to 125) for "<img src=x> größe\\u202e", and found 12.'
             await page.until(NOTE, lambda note: note.startswith(expected))
             assert (await page.run(SHOWN), await page.run("document.images.length")) == ([110, 120], 0)
 
@@ -138,8 +138,28 @@ async def check_paging(page: Page, client: RawClient) -> None:
     await click(page, "newer", range(36, 46, 2), "There are no newer matches.")
     await click(page, "older", range(16, 36, 2), "Searched 30 messages")
     assert (await client.publish("orders", b"even")).error == ""
-    await page.until(NOTE, lambda note: "have arrived since. The channel no longer has 1 of the matches" in note)
+    await page.until(NOTE, lambda note: "The channel no longer has 1 of the matches" in note)
+    assert "Messages after 45 have arrived since, and have not been searched." in await page.run(NOTE)
     await click(page, "newer", range(36, 48, 2), "Searched 31 messages")
+
+
+async def check_json_escapes(page: Page, client: RawClient) -> None:
+    readable = {"name": "Zoë 東京 太郎 😀", "note": 'a\xa0"b"\nC:\\users'}
+    payloads = [json.dumps(value) for value in (readable, "東\u202e京", "東\ud800", "東\x00", "東\\u4eac")]
+    for text in payloads:
+        assert (await client.publish("orders", text.encode())).error == ""
+    await click(page, "start.value = '47', go", range(47, 52))
+    displayed_payloads = "[...document.querySelectorAll('pre')].map((one) => one.textContent)"
+    shown = await page.run(displayed_payloads)
+    assert shown == [json.dumps(readable, ensure_ascii=False, indent=2), *payloads[1:]]
+    await page.run("format.value = 'text', format.onchange()")
+    assert await page.run(displayed_payloads) == payloads
+
+    for text in (shown[0], "京 太郎 😀"):
+        assert await find(page, text) == [47]
+    assert await find(page, "zoë") == []
+    note = await page.run(NOTE)
+    assert note == 'Searched 30 messages (22 to 51) for "zoë", and found none. The search is case-sensitive.'
 
 
 @pytest.mark.spec("O1465", "O1466")
@@ -153,4 +173,5 @@ async def test_message_list_stays_current_and_finds_what_it_displays() -> None:
             await check_copied_text(page, client)
             await check_times(page)
             await check_paging(page, client)
+            await check_json_escapes(page, client)
             assert page.complaints == []

@@ -27,6 +27,7 @@ ODD = "a+b&name=%41#?/\"'<ü😀:~:text=x"
 FOCUS = "document.activeElement.innerText || document.activeElement.id"
 TITLE = "document.title"
 SHOWN = "[...document.querySelectorAll('#page a')].map((one) => Number(one.innerText.split(' ')[1]))"
+NOTE = "document.getElementById('messages-note').innerText"
 SORTED = "document.querySelector('#channels [aria-sort]').innerText"
 
 HOLD_LATER_PAGES = """{
@@ -134,6 +135,29 @@ async def test_odd_old_and_mistyped_urls_work_behind_a_proxy(chromium: Browser) 
         await chromium.open("about:blank")  # ends the stream of events, for which the proxy would wait
 
 
+async def check_history_entries(page: Page) -> None:
+    """Each search and each jump adds an entry. Repeating one, or entering an invalid time, does not."""
+    steps = [
+        ("contains.value = 'a+b', document.getElementById('find').click()", range(5, 55, 5)),
+        ("contains.value = 'missing', document.getElementById('find').click()", []),
+        ("start.value = '21', go.click()", range(21, 31)),
+        ("start.value = '2001-01-01', go.click()", range(1, 11)),
+    ]
+    first = await page.run(SHOWN)
+    entries = await page.run("history.length")
+    for script, seqs in steps:
+        for _ in range(2):
+            await page.run(script)
+            await page.until(f"cancel.hidden && {SHOWN}", lambda found, seqs=seqs: found == list(seqs))
+    await page.run("start.value = '18:28', go.click()")
+    assert await page.run("history.length") == entries + len(steps)
+
+    for seqs in reversed([first, *(seqs for _, seqs in steps[:-1])]):
+        await page.run("history.back()")
+        await page.until(f"cancel.hidden && {SHOWN}", lambda found, seqs=seqs: found == list(seqs))
+    assert await page.run("contains.value") == "other"
+
+
 @pytest.mark.spec("O1464", "O1472")
 async def test_search_and_found_message_survive_back_forward_and_a_reload(chromium: Browser) -> None:
     with ServerProcess(store="MEMORY", monitoring=True, options=("-console_payloads",)) as server:
@@ -153,6 +177,7 @@ async def test_search_and_found_message_survive_back_forward_and_a_reload(chromi
         await reload(page)
         await page.until(SHOWN, [55, 60].__eq__)
         assert await page.run("contains.value") == ODD
+        assert "This result leaves out the messages before 55: press Find" in await page.run(NOTE)
 
         await page.run("document.querySelector('#page a').click()")
         await page.until(SHOWN, list(range(55, 61)).__eq__)
@@ -182,4 +207,5 @@ async def test_search_and_found_message_survive_back_forward_and_a_reload(chromi
         assert [url for url in page.requests[1:] if "search" in url or "contains" in url] == []
         await page.run("document.getElementById('find').click()")
         await page.until(SHOWN, [1, 2, 3, 4, 6, 7, 8, 9, 11, 12].__eq__)
+        await check_history_entries(page)
         assert page.complaints == []

@@ -23,6 +23,16 @@ function writeMessagePlace(channel, { contains = "", seq = "", time_ms: time = "
   place.set({ contains, seq: String(seq), time_ms: String(time) })
 }
 
+// Copies the current history entry, so that the next position replaces the copy.
+function addMessageHistoryEntry(channel) {
+  if (!isChannelView(channel)) return
+  try {
+    history.pushState(null, "", place.link)
+  } catch (error) {
+    console.info(`history: ${error.message}`) // browsers limit the rate of these calls
+  }
+}
+
 // Shows the URL's position. The search text of a link is only put into the search field.
 async function loadMessagePlace(browser) {
   const position = readMessagePlace()

@@ -20,7 +20,7 @@ class MessageBrowser {
     const go = () => this.goTo(byId("start").value.trim())
     byId("go").onclick = go
     byId("start").onkeydown = (event) => void (event.key === "Enter" && go())
-    byId("find").onclick = () => this.load(byId("contains").value ? { contains: byId("contains").value } : {})
+    byId("find").onclick = () => this.submit(byId("contains").value ? { contains: byId("contains").value } : {})
     byId("contains").onkeydown = (event) => void (event.key === "Enter" && byId("find").click())
     byId("find-more").onclick = () => this.newerMatches()
     byId("cancel").onclick = () => {
@@ -71,6 +71,13 @@ class MessageBrowser {
     return this.searchPage(0)
   }
 
+  // Shows a place that the user has entered. Back returns to the previous one, unless the user has only repeated it.
+  submit(place) {
+    const isRepeated = place.contains ? place.contains === this.place.contains : linkTo(place) === linkTo(this.place)
+    if (!isRepeated) addMessageHistoryEntry(this.channel)
+    return this.load(place)
+  }
+
   // Every change of the place passes through here. Loading the new place would show the same list.
   setPlace(place) {
     this.place = place
@@ -79,9 +86,9 @@ class MessageBrowser {
 
   goTo(text) {
     const time = parseTime(text)
-    if (!text || text === "now") return this.load({})
-    if (/^[\d,]+$/.test(text)) return this.load({ seq: text.replaceAll(",", "") })
-    if (!Number.isNaN(time)) return this.load({ time_ms: Math.max(time, 0) })
+    if (!text || text === "now") return this.submit({})
+    if (/^[\d,]+$/.test(text)) return this.submit({ seq: text.replaceAll(",", "") })
+    if (!Number.isNaN(time)) return this.submit({ time_ms: Math.max(time, 0) })
     return this.remark(`"${text}" is not a valid time. Enter a sequence, or ${TIME_FORMS}.`)
   }
 
@@ -232,6 +239,7 @@ class MessageBrowser {
     const { search, stored, page } = this
     const isRunning = Boolean(search) && this.isBusy
     const hasArrivals = search?.isFinished && stored?.last > search.end
+    const omitsOlder = search?.from && stored?.first < search.first // after a reload, Back or Forward
     const removed = search ? page.filter(({ seq }) => seq < stored?.first).length : 0
     byId("cancel").hidden = byId("searched").hidden = !isRunning
     byId("find-more").hidden = !search || isRunning || (search.isFinished && !hasArrivals)
@@ -242,7 +250,8 @@ class MessageBrowser {
       this.remarked,
       ...this.notes,
       search?.describe(this.offset, isRunning),
-      hasArrivals && "Newer messages have arrived since.",
+      omitsOlder && `This result leaves out the messages before ${search.first}: press Find to search them too.`,
+      hasArrivals && `Messages after ${search.end} have arrived since, and have not been searched.`,
       removed && `The channel no longer has ${integer(removed)} of the matches on this page.`,
     ]
     const note = byId("messages-note")

@@ -42,13 +42,26 @@ function asJson(text) {
   })
 }
 
+// Shows the Unicode escapes of valid JSON as their characters. If one escape has to remain, all do, because the search
+// could not find a copied text that starts inside an escape and continues with decoded characters.
+function decodeEscapes(json) {
+  const decoded = json.replace(/\\u([0-9a-fA-F]{4})|\\./g, (escape, digits) => {
+    if (!digits) return escape
+    const unit = String.fromCharCode(parseInt(digits, 16))
+    return /[\0-\x1f"\\]/.test(unit) ? escape : unit
+  })
+  const hasLoneSurrogate = /\p{Surrogate}/u.test(decoded)
+  const hasEscape = /\\\s*u(\s*[0-9a-fA-F]){4}/.test(escapeMisleading(decoded)) // the search ignores whitespace
+  return hasLoneSurrogate || hasEscape ? json : decoded
+}
+
 // Returns the payload in `format`, and the format used: invalid JSON falls back to text, and invalid UTF-8 to hex.
 function formatPayload(data, format, isCut) {
   if (format === "hex") return [asHex(data), format]
   let text = null
   try {
     text = new TextDecoder("utf-8", { fatal: format !== "text", ignoreBOM: true }).decode(data, { stream: isCut })
-    return [escapeMisleading(format === "text" ? text : asJson(text)), format]
+    return [escapeMisleading(format === "text" ? text : decodeEscapes(asJson(text))), format]
   } catch {
     return text === null ? [asHex(data), "hex"] : [escapeMisleading(text), "text"]
   }

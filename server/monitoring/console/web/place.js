@@ -1,7 +1,7 @@
 // Keeps the user's place in the URL's fragment, so that it survives Back, Forward and a reload, and can be shared.
 //
-// A link to another view adds a history entry. A change within a view, such as typing or sorting, replaces the current
-// entry. Only the user's actions change the URL: data that arrives never does.
+// A link, a submitted search or a jump to a message adds a history entry. Any other change, such as typing or sorting,
+// replaces the current entry. Only the user's actions change the URL: data that arrives never does.
 
 const URL_RETRY_MS = 1000
 

@@ -48,8 +48,9 @@ class Search {
     return [
       this.error,
       this.isFinished ? `Searched ${total}` : `Searched ${integer(this.next - this.first)} of ${total}`,
-      this.from && `from message ${this.first} on`,
+      this.first <= this.end && `(${this.first} to ${this.end})`,
       `for "${quoted}", and found ${this.matches.length ? integer(this.matches.length) : "none"}.`,
+      !this.matches.length && !isRunning && "The search is case-sensitive.",
       this.isCut && `Only the first ${integer(SEARCH_MAX_BYTES)} bytes of the text were compared.`,
       offset && `This page starts with match ${integer(offset + 1)}.`,
       !this.isFinished && !isRunning && `Stopped before message ${this.next}.`,
