@@ -44,6 +44,8 @@ class Watchdog:
     """The number of subscriptions at their MaxInflight limit, as last counted over all subscriptions."""
     waiting: int = 0
     """The number of dispatchers that seemed stuck in the last complete pass."""
+    has_counted: bool = False
+    """Whether a pass is complete. Until then, `pending`, `stalled` and `waiting` are 0 whatever the state is."""
     _keys: list[int] = field(default_factory=list)
     """The IDs of the dispatchers that the current pass has yet to examine."""
     _seemed_stuck: dict[int, tuple[int, int]] = field(default_factory=dict)
@@ -131,4 +133,5 @@ class Watchdog:
         self._sums = (pending, stalled, waiting)
         if not self._keys:  # the pass is complete
             self.pending, self.stalled, self.waiting = self._sums
+            self.has_counted = True
             self._sums = (0, 0, 0)

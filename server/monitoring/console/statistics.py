@@ -98,10 +98,20 @@ class Overview:
             "total_bytes": sums.counted_bytes,
             "pending": None if internals.delivery is None else internals.delivery.pending,
             "stalled": None if internals.delivery is None else internals.delivery.stalled,
+            "is_pending_counted": None if internals.delivery is None else internals.delivery.is_counted,
             "counted_since": _counted_since(internals),
             "leader_report_age_s": self._leader_report_age_s(internals),
+            "report_ages_s": self._report_ages_s(),
             **rates(before, now),
         }
+
+    def _report_ages_s(self) -> dict[str, float]:
+        """Return the age of each other node's current report, by node ID."""
+        reports = self._status.reports
+        if reports is None:
+            return {}
+        now_ns = self._monotonic_ns()
+        return {name: round((reports.age_ns(name, now_ns) or 0) / SECOND_NS, 1) for name in reports.current(now_ns)}
 
     def _leader_report_age_s(self, internals: Internals) -> float | None:
         reports = self._status.reports
@@ -138,6 +148,7 @@ class ClientTraffic:
         return {
             "pending": internals.delivery.pending,
             "stalled": internals.delivery.stalled,
+            "is_pending_counted": internals.delivery.is_counted,
             "counted_since": _counted_since(internals),
             **{name: current[name] for name in TRAFFIC_RATES},
         }

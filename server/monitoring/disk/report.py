@@ -27,7 +27,7 @@ STORE_NOTES: Final = {
     " Only the node's local files are listed.",
 }
 NOT_OPEN: Final = "This node's store is not open: it is an FT standby, or is starting or stopping."
-NOT_MEASURED: Final = "Growth is not known until the node has been up to date for a few seconds."
+NOT_MEASURED: Final = "The growth of the channels is not known until the node has been up to date for a few seconds."
 STREAMS_GROW: Final = "JetStream's streams are growing. The forecast assumes that no limit stops them."
 NO_SIZE: Final = "A volume does not report its size, so it has no forecast."
 

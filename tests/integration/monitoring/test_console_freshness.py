@@ -11,6 +11,8 @@ import pytest_asyncio
 from aiohttp import ClientSession, web
 
 from server.monitoring.console.statistics import Overview
+from server.monitoring.status.problems import Problem
+from server.monitoring.status.view import StatusView
 from server.protocol import stan_pb2 as pb
 from tests.integration.monitoring.console_harness import STATUS, serving
 from tests.support.clients.raw_client import RawClient
@@ -122,6 +124,7 @@ async def test_data_is_marked_as_old_while_a_proxy_fails_its_requests(chromium: 
             await page.run("history.back()")
             await page.until(STATUS, lambda text: re.match(f"Connection lost at {TIME}", text) is not None)
             await page.until(RATES, (0).__eq__)
+            assert "UTC" not in await page.run(SINCE)
 
 
 @pytest.mark.spec("O1454")
@@ -169,6 +172,33 @@ async def test_tables_from_an_overdue_report_of_the_leader_are_marked(
         assert re.fullmatch(f"Old: as of {TIME}", await page.run(STAMP.format("nodes")))
         monkeypatch.undo()
         await page.until(STATUS, "Live".__eq__)
+
+        node = {"id": "n1", "role": "Follower", "is_up": True, "load": 0.02, "disk_free_bytes": 2**30}
+        mirror = {"channel": "bills", "direction": "to", "stream": "BILLS", "lag": 0, "lost": 0}
+        warning = Problem("dead_letters", "warning", 'channel "jobs"', "2 dead letters", "Replay", channel="jobs")
+        changes = {"nodes": [node], "copies": [mirror], "moves": [], "problems": [vars(warning)]}
+        changes |= {"report_ages_s": {"n1": 8}, "pending": 0, "stalled": 0, "is_pending_counted": False}
+        document = StatusView.document
+
+        def changed_document(view: StatusView, *, is_fresh: bool = True):
+            return (yield from document(view, is_fresh=is_fresh)) | changes
+
+        monkeypatch.setattr(StatusView, "document", changed_document)
+        await rows(page, "copies", 1)
+        assert (await rows(page, "nodes", 1))[0][2:6] == ["no report for 8 s", UNKNOWN, UNKNOWN, UNKNOWN]
+        assert re.search(rf"Unacked\s+{UNKNOWN}\s+At MaxInflight\s+{UNKNOWN}", await page.run("totals.innerText"))
+
+        changes |= {"copies": None, "moves": None, "problems": []}
+        await page.until(STAMP.format("copies"), lambda text: text.startswith("Old: as of"))
+        assert await page.run("copies.checkVisibility()")
+        assert re.search(f"as of {TIME}, 2 dead letters", await page.run("problems.innerText"))
+
+        changes |= {"copies": [], "moves": []}
+        await page.until("copies.hidden && problems.hidden")
+
+        changes["problems"] = [vars(Problem("no_quorum", "error", "cluster", "no leader", "Start the nodes"))]
+        await page.until(STATUS, "No leader".__eq__)
+        assert "Unacked" not in await page.run("totals.innerText")
 
 
 @pytest.mark.spec("O1451-O1453")

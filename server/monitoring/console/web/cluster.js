@@ -13,7 +13,7 @@ const NODE_COLUMNS = [
   { title: "Role", kind: "state", text: (one) => one.role || UNKNOWN, sortKey: (one) => one.role, isWideOnly: true },
   {
     title: "State", kind: "phrase", text: nodeState, sortKey: nodeState,
-    isAlert: (one) => one.is_up === false || one.problems.includes("publishes_refused"),
+    isAlert: (one) => one.is_up === false || one.isOverdue || one.problems.includes("publishes_refused"),
   },
   {
     title: "Entries behind", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag,
@@ -64,6 +64,7 @@ const MOVE_COLUMNS = [
 function nodeState(one) {
   if (one.problems.includes("publishes_refused")) return "refuses publishes"
   if (one.isOwn) return "this node"
+  if (one.isOverdue) return `no report for ${duration(Math.round(one.reportAgeS))}`
   return one.is_up == null ? "unknown" : one.is_up ? "up" : "unreachable"
 }
 
@@ -92,12 +93,22 @@ function consoleUrl({ monitoring_url: url }, nodes) {
   return LOOPBACK.test(url) && !LOOPBACK.test(location.origin) ? "" : `${url}/streaming/console`
 }
 
+// Returns the age of the report from which a node's row has its values. A node that hangs still counts as up until its
+// connection times out, so the load and free space of an overdue report are removed.
+function readReport(node, ages = {}) {
+  if (node.is_up === false || !Object.hasOwn(ages, node.id)) return { reportAgeS: 0 }
+  const reportAgeS = ages[node.id]
+  if (1000 * reportAgeS <= REPORT_INTERVAL_MS + GRACE_MS) return { reportAgeS }
+  return { reportAgeS, isOverdue: true, load: null, disk_free_bytes: null }
+}
+
 // Returns the rows of the node table. A server outside a cluster has no members, and is listed alone.
 function readNodes(event) {
   const { node_id: own, version, load, disk_free_bytes } = event
   const nodes = event.nodes.length ? event.nodes : [{ id: own, role: event.role, version, load, disk_free_bytes }]
   return nodes.map((one) => ({
     ...one,
+    ...readReport(one, event.report_ages_s),
     key: one.id,
     id: one.id || event.state.toLowerCase(),
     isOwn: one.id === own,
@@ -111,12 +122,16 @@ class ClusterTables {
     this.nodes = new Table(byId("nodes"), NODE_COLUMNS, { sort: 0 })
     this.copies = new Table(byId("copies"), COPY_COLUMNS, { sort: 5 })
     this.moves = new Table(byId("moves"), MOVE_COLUMNS, { sort: 0 })
+    this.oldestReportAt = Infinity
   }
 
   show(event) {
-    this.nodes.show(readNodes(event))
+    const nodes = readNodes(event)
+    this.nodes.show(nodes)
+    this.oldestReportAt = Date.now() - 1000 * Math.max(...nodes.map((one) => one.reportAgeS))
+    if (!hasFindings(event)) return // the last rows remain, and their stamps mark them as old
     for (const list of ["copies", "moves"]) {
-      const rows = event[list] ?? [] // the banner reports that they are unknown
+      const rows = event[list]
       // A channel's next move can begin before the previous one is over.
       const keyOf = (one) => [one.channel, one.direction, one.from, one.to].join(" ")
       // `rank` keeps the server's order, which has the stopped and lagging copies first.

@@ -10,6 +10,11 @@ function leaderAlert(event) {
   return event.state === "FT_STANDBY" ? "No active server" : "No leader"
 }
 
+// Returns whether `event` has the results of a leader's checks of the channels, consumers, mirrors and moves.
+function hasFindings(event) {
+  return event.copies != null
+}
+
 class LiveStatus {
   // `onEventsExpiry` is called when the events have stopped. `onLeaderChange` is called when another node serves the
   // clients, when none does any more, and when one does again.
@@ -18,6 +23,7 @@ class LiveStatus {
     this.onLeaderChange = onLeaderChange
     this.events = new Feed("node's status", onEventsExpiry)
     this.reports = new Feed("leader's report") // a follower's events repeat the last one
+    this.findings = new Feed("leader's findings") // the mirrors, sources and moves
     this.stamps = []
     this.leadership = null
     this.alert = ""
@@ -37,7 +43,10 @@ class LiveStatus {
     this.disconnection = ""
     this.alert = leaderAlert(event)
     this.events.succeed(EVENT_INTERVAL_MS)
-    this.reports.succeed(REPORT_INTERVAL_MS, Date.now() - 1000 * (event.leader_report_age_s ?? 0))
+    const reportedAt = Date.now() - 1000 * (event.leader_report_age_s ?? 0)
+    this.reports.succeed(REPORT_INTERVAL_MS, reportedAt)
+    if (hasFindings(event)) this.findings.succeed(REPORT_INTERVAL_MS, reportedAt)
+    else this.findings.fail("no report from a leader")
 
     const leader = event.nodes.find((one) => one.role === "Leader")
     const leadership = JSON.stringify([this.alert, leader?.id, event.counted_since])

@@ -38,16 +38,18 @@ const clients = new ClientScan({
   shown: () => tables.clients.shown.filter((one) => !one.isClosed).map((one) => one.id),
 })
 const pollers = [channels, clients, traffic, details.watch].map((one) => one.poller)
-const live = new LiveStatus(traffic, { onEventsExpiry: () => overview.forgetRates(), onLeaderChange: pollNewLeader })
+const live = new LiveStatus(traffic, { onEventsExpiry: forgetEvents, onLeaderChange: pollNewLeader })
 addStamps()
 
 // Gives each part of the page the time of its data.
 function addStamps() {
-  const { events, reports } = live
+  const { events, reports, findings } = live
   live.stamp(byId("node").parentElement, [events])
   live.stamp(byId("totals").parentElement, [events])
   for (const id of ["throughput", "writes"]) live.stamp(byId(id), [events])
-  for (const id of ["problems", "nodes", "copies", "moves"]) live.stamp(byId(id), [events, reports])
+  live.stamp(byId("problems"), [events, reports])
+  live.stamp(byId("nodes"), [events, reports], { oldestRow: () => clusterTables.oldestReportAt })
+  for (const id of ["copies", "moves"]) live.stamp(byId(id), [events, findings])
   for (const id of ["disk", "growth"]) live.stamp(byId(id), [disk.feed])
   for (const id of ["details", "backlog", "pending", "members"]) live.stamp(byId(id), [details.watch.feed])
 
@@ -60,6 +62,12 @@ function addStamps() {
   const ofAllChannels = { isQuiet: true, oldestRow: () => channels.oldestOfAll() }
   for (const label of ["Lag", "Lost"]) live.stamp(overview.box(label), [channels.feed], ofAllChannels)
   live.stamp(overview.box("Disk use"), [disk.feed], { isQuiet: true })
+}
+
+// The leader can change while the events have stopped, and the tables can have its counts before the next event.
+function forgetEvents() {
+  overview.forgetRates()
+  setText(byId("consumers-note"), givenUpNote(null))
 }
 
 // The previous leader's rates no longer apply, and a request that waits for it may never be answered.
@@ -146,8 +154,10 @@ function handleEvent(event) {
   if (!live.isConnected) overview.loadHistory()
   live.show(event)
   const diskBytes = disk.nodeId === event.node_id ? disk.usedBytes : null
-  overview.show({ ...traffic.complete(event), disk_bytes: diskBytes }, sums())
-  banner.show(event)
+  const totals = { ...traffic.complete(event), disk_bytes: diskBytes }
+  if (live.alert) totals.pending = null // a leader without a quorum has its last totals until it steps down
+  overview.show(totals, sums())
+  banner.show(event, live.findings.readAt)
   clusterTables.show(event)
   setText(byId("consumers-note"), givenUpNote(overview.countedSince))
   live.draw()

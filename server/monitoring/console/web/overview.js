@@ -5,6 +5,11 @@ const CLOCK_SKEW_MAX_S = 3600 // a backup whose time is further ahead was made w
 
 const perSecond = (text) => (text === UNKNOWN ? text : `${text}/s`)
 
+// A new leader reports 0 until it has visited all subscriptions. Release 0.15.0 does not say whether it has.
+function counted(event, field) {
+  return event.is_pending_counted === false ? UNKNOWN : integer(event[field])
+}
+
 function backupAge({ newest_backup: time, now }) {
   if (time == null) return ""
   if (time === 0) return "never"
@@ -17,8 +22,8 @@ const TOTALS = [
   ["Messages", (event) => integer(event.total_msgs)],
   ["Lag", (_, consumers) => integer(consumers.lag)],
   ["Lost", (_, consumers) => integer(consumers.lost), true, true],
-  ["Unacked", (event) => integer(event.pending), true],
-  ["At MaxInflight", (event) => integer(event.stalled), true],
+  ["Unacked", (event) => counted(event, "pending"), true],
+  ["At MaxInflight", (event) => counted(event, "stalled"), true],
   ["Redelivered", (event) => perSecond(rate(event.redelivered_per_s)), true],
   ["In", (event) => perSecond(bytes(event.in_bytes_per_s)), true],
   ["Out", (event) => perSecond(bytes(event.out_bytes_per_s)), true],

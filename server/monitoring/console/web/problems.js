@@ -18,18 +18,33 @@ function placeOf(channel, consumerTitle) {
   return `channel "${channel}", ${consumerTitle}`
 }
 
+// Returns a problem that a leader has reported at `time`, as it is listed while no leader checks it.
+function asUnchecked(problem, time) {
+  const advice = "This is checked again when a leader reports"
+  return { ...problem, severity: "unknown", text: `as of ${utcTime(time)}, ${problem.text}`, advice }
+}
+
 class Banner {
   constructor() {
     this.all = []
     this.problems = []
+    this.unchecked = [] // the channels' problems in the last findings, which are listed while there are no new ones
     this.omitted = 0
     this.rows = []
   }
 
-  show({ problems, problems_omitted: omitted }) {
-    this.problems = problems
-    this.omitted = omitted
-    this.draw(problems)
+  // `checkedAt` is the time of the leader's last findings.
+  show(event, checkedAt) {
+    const { problems } = event
+    if (hasFindings(event)) {
+      this.unchecked = problems.filter((one) => one.channel).map((one) => asUnchecked(one, checkedAt))
+      this.problems = problems
+    } else {
+      const isListed = ({ kind, place: where }) => problems.some((one) => one.kind === kind && one.place === where)
+      this.problems = [...problems, ...this.unchecked.filter((one) => !isListed(one))]
+    }
+    this.omitted = event.problems_omitted
+    this.draw(this.problems)
   }
 
   // If `channel` is given, hides the warnings about nodes, and the problems of other channels and consumers.

@@ -97,7 +97,9 @@ def test_delivery_statistics_come_from_the_last_complete_pass_over_all_subscript
             me.publish(f"foo{number}", 3)
         leader.loop.move(2.5 * INTERVAL_S)
         assert (watchdog.pending, watchdog.stalled, watchdog.waiting) == (0, 0, 0)
+        assert not watchdog.has_counted
         leader.loop.move(INTERVAL_S)
+        assert watchdog.has_counted
         assert (watchdog.pending, watchdog.stalled, watchdog.waiting) == (10, 5, 0)
         leader.loop.move(3 * INTERVAL_S)
         assert (watchdog.pending, watchdog.stalled, watchdog.waiting) == (10, 5, 0)

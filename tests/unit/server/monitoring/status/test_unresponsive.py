@@ -75,7 +75,7 @@ def test_killed_worker_is_unresponsive_and_its_message_is_never_blamed(scene, gr
     scene.kill("w")
     assert scene.watch(60) == {"unresponsive"}
     (problem,) = scene.problems()
-    assert problem.text.startswith('its client "w" has not answered heartbeats for ')
+    assert problem.text.startswith('its client "w" has not answered heartbeats for at least ')
     assert "skip" not in problem.advice
     assert scene.shown() == ("stuck", "w")
     client.close()  # as the server does when the client is replaced
