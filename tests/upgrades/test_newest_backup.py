@@ -1,5 +1,6 @@
 """The cluster's newest backup is known in a cluster with the last release, and needs no feature level."""
 
+import json
 import shutil
 
 import pytest
@@ -17,7 +18,8 @@ def has_record(node):
 
 
 def status(node):
-    (row,) = in_process("status", "--json", "--monitor", node.monitoring_url).document
+    """Return the node's row, whatever the exit status, which is 1 during an election."""
+    (row,) = json.loads(in_process("status", "--json", "--monitor", node.monitoring_url).out)
     return row
 
 
