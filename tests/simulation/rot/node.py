@@ -105,6 +105,7 @@ def replacements() -> dict[str, object]:
     executor = SimpleNamespace(submit=_in_thread, shutdown=lambda **_: None)
     return {
         "asyncio.to_thread": lambda *call: asyncio.wrap_future(_in_thread(*call)),
+        "server.monitoring.status.backup_memory.start_in_thread": _in_thread,
         "server.node.app.recording_crashes": nullcontext,
         "server.node.app.start_in_thread": _in_thread,
         "server.node.monitoring_source.NodeMonitoringSource.descriptors": lambda _source: (10, 1000),
