@@ -112,6 +112,9 @@ class Machines:
         roles = {json.loads((self.directory / node / "serverz.json").read_text())["role"]: node for node in NODES}
         return roles["Leader"]
 
+    def local_url(self, node: str) -> str:
+        return f"local://${self._variable(node)}"
+
     def crash(self, node: str) -> None:
         self._terminal.run(f"kill -9 ${self._variable(node)}; wait ${self._variable(node)}")
 
@@ -264,8 +267,10 @@ def move_publishers(terminal: Terminal, shop: Shop, page: Page) -> None:
 
 def move_publishers_through_a_crash(terminal: Terminal, machines: Machines, shop: Shop) -> None:
     """Switch the other 58 channels while their old publishers run, and kill the leader at the first refused publish."""
-    move = "stan-admin jetstream move-publishers 'orders.*' --yes --server local://"
     leader = machines.leader()
+    # The nodes share one machine here. Through the killed one, the command would only wait for its timeouts.
+    survivor = next(node for node in NODES if node != leader)
+    move = f"stan-admin jetstream move-publishers 'orders.*' --yes --server {machines.local_url(survivor)}"
     terminal.run(f"{move} >interrupted.txt 2>&1 &\nmove=$!")
     terminal.run("until grep -q ' refused ' store.log branches.log; do sleep 0.01; done")
     machines.crash(leader)
