@@ -90,7 +90,8 @@ async def _select(data: DataLink, batch: ItemBatch, selection: Selection, *, dry
 async def _read_durables(data: DataLink, channel: str, selection: Selection) -> list[DurableInfo]:
     if selection.durable is None:
         return [durable async for page in durable_pages(data, channel) for durable in page.durables]
-    client, group = selection.client or None, selection.group or None
+    client = selection.client or None
+    group = selection.group or None
     return await data.request(ReadDurables(channel=channel, durable=selection.durable, client=client, group=group))
 
 

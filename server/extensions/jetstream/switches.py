@@ -167,7 +167,8 @@ class Switches:
             await asyncio.sleep(STALLED_POLL_S if is_stalled else POLL_INTERVAL_S)
 
     def _start_source(self, channel: Channel) -> None:
-        name, stream = channel.name, (binding_of(channel) or Binding()).stream
+        name = channel.name
+        stream = (binding_of(channel) or Binding()).stream
 
         async def may_start() -> None:
             await self._is_started.wait()
