@@ -81,7 +81,7 @@ def measure_pair(systems: Mapping[str, Streaming], names: Sequence[str], seconds
     """
     for setup in run.SETUPS:
         if cases := [name for name in names if run.setup_of(name) == setup]:
-            yield from run.measure_setup(systems, cases, rounds=1, seconds=seconds)
+            yield from run.measure_setup(systems, dict.fromkeys(cases, seconds), rounds=1)
     for name, (measure, at_a_time) in EVENTS.items():
         if name in names:
             with ThreadPoolExecutor(at_a_time) as pool:

@@ -150,6 +150,7 @@ LIGHT: Final = """
 ## Light traffic
 
 A service has 20 publishers and 20 queue workers on 10 channels, and publishes at random times.
+A round lasted up to {longest}.
 
 CPU use in % of one core{on}
 
@@ -411,6 +412,9 @@ def _latency(run: Row) -> str:
 def _section(suite: str, run: Row) -> str:
     fields = {figure: _figures(run, figure) for figure in (*FIGURES, "memory_mib")}
     fields["latency"] = _latency(run)
+    if suite == "light":
+        longest_s = max(row["seconds"] for load in run["loads"].values() for row in load["runs"]["ours"])
+        fields["longest"] = f"{significant(longest_s)} s"
     if suite == "applications":
         fields["defaults"] = "\n\n".join(_setup_section(run, setup) for setup in STANDALONE)
     if suite == "replicated":

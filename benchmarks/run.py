@@ -94,13 +94,20 @@ class Case:
     suite: str
     title: str
     load: AnyLoad
+    length: int = 1
+    """The length of its rounds, as a multiple of `--seconds`."""
 
+
+LIGHT_LENGTHS: Final = {0: 1, 20: 7, 100: 4}
+"""The `length` of light traffic by rate. By default, that is enough for a median at 20/s, and also a p99 at 100/s."""
 
 _PUBLISHERS: Final = Load(200, 2000, window=1, publishers=200, channels=20, workers=3, queue=True)
 
 CASES: Final = {
     **{
-        f"{setup}/light-{rate}": Case("light", f"{rate} messages/s" if rate else "idle", Steady(rate))
+        f"{setup}/light-{rate}": Case(
+            "light", f"{rate} messages/s" if rate else "idle", Steady(rate), LIGHT_LENGTHS[rate]
+        )
         for setup, rate in (("cluster", 0), ("cluster", 20), ("cluster", 100), ("file", 20), ("memory", 20))
     },
     DISK: Case("disk", f"{volume.LIGHT_RATE} messages/s", Steady(volume.LIGHT_RATE)),
@@ -209,9 +216,13 @@ def measure(load: AnyLoad, running: Mapping[str, tuple[System, Target]], *, roun
 
 
 def measure_setup(
-    systems: Mapping[str, System], names: Sequence[str], *, rounds: int, seconds: float
+    systems: Mapping[str, System], seconds: Mapping[str, float], *, rounds: int
 ) -> Iterator[tuple[str, Row]]:
-    """Start the systems with empty stores, and yield the result of each named case. The cases share one set-up."""
+    """Start the systems with empty stores, and yield the result of each case.
+
+    `seconds` has the length of a round by case. The cases share one set-up.
+    """
+    names = list(seconds)
     setup = SETUPS[setup_of(names[0])]
     if any(isinstance(CASES[name].load, Steady) for name in names):
         setup = replace(setup, is_monitored=True)
@@ -221,7 +232,7 @@ def measure_setup(
             with _recording(errors, name):
                 running[name] = system, stack.enter_context(system.running(setup, Path(directory) / name))
         for name in names:
-            result = measure(CASES[name].load, running, rounds=rounds, seconds=seconds)
+            result = measure(CASES[name].load, running, rounds=rounds, seconds=seconds[name])
             yield name, {**result, "errors": errors | result["errors"]}
 
 
@@ -244,7 +255,8 @@ def measure_all(options: argparse.Namespace, names: Sequence[str]) -> Iterator[t
         if suite == "disk":
             yield DISK, measure_disk(systems)
         else:
-            yield from measure_setup(systems, list(cases), rounds=options.rounds, seconds=options.seconds)
+            seconds = {name: options.seconds * CASES[name].length for name in cases}
+            yield from measure_setup(systems, seconds, rounds=options.rounds)
 
 
 def conditions(options: argparse.Namespace, arguments: Sequence[str]) -> Row:
@@ -306,7 +318,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="also measure another checkout")
     parser.add_argument("--python-loop", action="store_true", help="also measure this checkout without its C modules")
     parser.add_argument("--rounds", type=int, default=3, help="measurements of each load on each system; default: 3")
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of a round; default: 3")
+    parser.add_argument("--seconds", type=float, default=3.0, help="length of most rounds; default: 3")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all measurements to this file")
     parser.add_argument("--resume", action="store_true", help="measure only the loads that failed or are not in FILE")
     options = parser.parse_args(arguments)

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from benchmarks import document, run
-from benchmarks.results import Row, summary
+from benchmarks.results import Row, is_publishable, summary
 
 
 def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_complete_suites() -> None:
@@ -14,7 +14,7 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
 
     def result(version: str, only: str) -> Row:
         figures = {"total_us": 5, "cpu_percent": 4, "delivery_p50_us": 2000, "delivery_p99_us": 30_000}
-        figures |= {"operations_per_s": 40, "neighbour_per_s": 9, "memory_mib": 50, "messages": 1000}
+        figures |= {"operations_per_s": 40, "neighbour_per_s": 9, "memory_mib": 50, "messages": 1000, "seconds": 3}
         runs = {
             name: [{key: value * factor for key, value in (figures | {"messages_per_s": 500}).items()}] * 3
             for name, factor in (("ours", 1), ("original", 2), ("original-sync", 3))
@@ -95,6 +95,20 @@ def test_percentile_is_published_only_from_a_thousand_messages(
         assert ("7,770" in text, "9,990" in text) == (has_median, has_p99)
     assert ("file store, 500 messages/s: median latency" in readme) == has_median
     assert ("ours ÷ its p50" in summary(load, is_steady=True)) == has_median
+
+
+def test_default_rounds_have_enough_messages_for_the_latency_of_every_service() -> None:
+    """A tenth is to spare, because the services publish at random times."""
+    options = run.parse(["--only", "many"])
+    without_p99 = set()
+    for name in run.select("light,steady", run.SELECTORS):
+        case = run.CASES[name]
+        messages = 0.9 * case.load.rate * case.length * options.seconds
+        rounds = [{"messages": messages, "delivery_p50_us": 1, "delivery_p99_us": 1}] * options.rounds
+        assert is_publishable(rounds, "delivery_p50_us") == (case.load.rate > 0), name
+        if not is_publishable(rounds, "delivery_p99_us"):
+            without_p99.add(case.load.rate)
+    assert without_p99 == {0, 20}
 
 
 def test_generated_benchmark_pages_match_the_recorded_results() -> None:
