@@ -40,7 +40,7 @@ def connection_arguments(source: DataSource) -> dict[str, str | int]:
     arguments = dict(source.arguments)
     if not arguments.get("sslmode"):
         arguments.pop("sslmode", None)  # an empty mode must not hide that of the service or the environment
-    settings = _settings_in_effect(arguments)
+    settings = settings_in_effect(arguments)
     arguments |= _tls_arguments(settings, _mode(arguments, settings))
 
     arguments["client_encoding"] = "UTF8"  # regardless of the database's encoding, as in the Go driver
@@ -57,7 +57,7 @@ def connection_arguments(source: DataSource) -> dict[str, str | int]:
     return arguments
 
 
-def _settings_in_effect(arguments: Mapping[str, str | int]) -> dict[str, str]:
+def settings_in_effect(arguments: Mapping[str, str | int]) -> dict[str, str]:
     """Return the settings that libpq would connect with, including its defaults. This does not reach the database.
 
     libpq merges its sources only when it starts a connection. An invalid `channel_binding` makes it stop right after
@@ -79,7 +79,7 @@ def _mode(arguments: Mapping[str, str | int], settings: Mapping[str, str]) -> st
     mode = settings.get("sslmode")
     if mode == "prefer":
         # This is also libpq's own default, which differs from a named mode in that the system's CAs raise it.
-        is_named = _settings_in_effect({**arguments, "sslrootcert": _SYSTEM})["sslmode"] == mode
+        is_named = settings_in_effect({**arguments, "sslrootcert": _SYSTEM})["sslmode"] == mode
         return mode if is_named else "require"
     if mode:
         return mode

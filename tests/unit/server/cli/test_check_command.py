@@ -164,9 +164,9 @@ def test_config_check_refuses_a_mirror_that_cannot_start(
 
 
 @pytest.mark.spec("O1308")
-def test_streams_of_a_missing_account_cause_a_warning(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_streams_of_a_missing_account_are_an_error(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     stream = tmp_path / "jetstream" / "$G" / "streams" / "s"
     stream.mkdir(parents=True)
     (stream / "meta.inf").touch()
-    assert check(f'jetstream {{ store_dir: "{tmp_path}" }}, accounts {{ SHOP {{}} }}', tmp_path) == 0
+    assert check(f'jetstream {{ store_dir: "{tmp_path}" }}, accounts {{ SHOP {{}} }}', tmp_path) == 1
     assert 'has streams (1) of the account "$G"' in capfd.readouterr().err
