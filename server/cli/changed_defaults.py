@@ -174,5 +174,6 @@ def _max_pending(options: Options, budget_bytes: int) -> Iterator[str]:
     if current < former:
         yield (
             f"under this memory limit, max_pending is {current // MIB} MiB instead of {former // MIB} MiB: if"
-            " publishers keep more than that in flight, lower their MaxPubAcksInflight, or raise the memory limit"
+            " publishers keep more than that in flight, lower their MaxPubAcksInflight, raise the memory limit,"
+            " or set max_pending"
         )

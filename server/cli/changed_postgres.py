@@ -43,6 +43,8 @@ def check(source: DataSource, environ: Mapping[str, str]) -> Iterator[str]:
 
     if "service" in settings:
         yield from _service(source, settings, environ, changed_mode="" if named_mode or mode == "require" else mode)
+    if settings.get("gssencmode") == "require" and "gssencmode" not in source.arguments:
+        yield "gssencmode=require of the service or of PGGSSENCMODE applies: remove it, or name it in the data source"
     if mode != "disable":
         yield from _hidden_files(settings, ("sslcrl",) if needed_ca else ("sslrootcert", "sslcrl"))
 

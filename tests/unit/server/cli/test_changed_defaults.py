@@ -143,3 +143,9 @@ def test_host_of_the_service_in_the_environment_causes_a_warning(monkeypatch: py
     monkeypatch.setenv("PGSERVICE", "other")
     assert_reports(postgres(""), '"127.0.0.2" instead of localhost')
     assert_reports(postgres("host=localhost"), "")
+
+
+def test_gssencmode_in_the_environment_causes_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PGGSSENCMODE", "require")
+    assert_reports(postgres(""), "gssencmode=require")
+    assert_reports(postgres("gssencmode=require"), "")
