@@ -1,11 +1,14 @@
 """Tests the migration of a work queue with `refuse_when_full`, whose backpressure a stream cannot provide."""
 
 import asyncio
+import os
+import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import Application, configure, trouble
+from tests.support.clients.jetstream import Application, configure, jetstream_in, trouble
 from tests.support.clients.raw_client import RawClient
 from tests.support.servers.server_process import ServerProcess
 
@@ -91,3 +94,37 @@ def test_durables_move_both_ways_while_a_full_queue_stalls_the_source(app: Appli
     assert "--accept-loss" in run(app, adopt, status=1)
     assert "gives up at most 1 message, which is an upper bound" in run(app, f"{adopt} --accept-loss")
     assert not app.settled("stalled", 6).get("lost")
+
+
+@pytest.mark.spec("O1510", "O1511")
+def test_configuration_cannot_put_a_source_before_a_full_queue_unnoticed(tmp_path: Path) -> None:
+    def with_queues(*names: str) -> tuple[str, ...]:
+        entries = ", ".join(f"{name} {{ {QUEUE} }}" for name in names)
+        limits = f"store_limits {{ channels {{ {entries} }} }}"
+        return configure(tmp_path / "stan.conf", ["fed"], jetstream='mirror: ["switched"]', streaming=limits)
+
+    def reload(expected: str) -> None:
+        mark = server.mark()
+        os.kill(server.pid, signal.SIGHUP)
+        server.wait_for_log(expected, since=mark)
+
+    with jetstream_in(tmp_path) as nats:
+        app = Application(nats.url)
+        app.create("fed", "1", max_msgs=3)
+        with ServerProcess(nats_url=nats.url, options=with_queues("fed")) as server:
+            assert "drops its oldest jobs" in app.settled("fed", 1).get("warning", "")
+            assert 'stream "fed": its channel has refuse_when_full' in progress(app)
+            app.api("STREAM.UPDATE.fed", **app.api("STREAM.INFO.fed")["config"] | {"discard": "new"})
+            assert "warning" not in app.settled("fed", 1)
+
+            assert app.publish("switched", "1") == ""
+            run(app, "move-publishers switched")
+            with_queues("fed", "switched")
+            reload('Reload: refuse_when_full cannot be turned on for channel "switched"')
+
+            run(app, "move-publishers switched --back --force")
+            reload("Reloaded: limits")
+            run(app, "move-publishers switched --accept-drops")
+            with_queues("fed", "switched", "other")
+            reload("Reloaded: limits")
+            assert "warning" not in app.settled("switched", 1)

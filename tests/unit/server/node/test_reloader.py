@@ -39,7 +39,7 @@ async def test_reload_notifies_systemd_only_while_the_server_is_ready(
             Options(),
             NatsAccess(Options(), Shutdown(loop, Options())),
             notifications,
-            SimpleNamespace(apply_reload=lambda _plan: reloads.put_nowait(None)),
+            SimpleNamespace(check_reload=lambda _plan: None, apply_reload=lambda _plan: reloads.put_nowait(None)),
         )
 
         async def told_by(act: Callable[[], None]) -> list[str]:
