@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import aclosing
 from functools import partial
 from itertools import accumulate
-from typing import Final
+from typing import Final, NamedTuple
 
 from server.broker.loading import read_loaded
 from server.extensions.jetstream.api import JetStream
@@ -16,13 +16,28 @@ from server.extensions.port import BrokerPort
 from store.machine.state import Channel
 
 SAMPLE_MAX: Final = Chunk(16384, 8 * 1024 * 1024)
-"""How much of each side is read before a switch. The rest is assumed to have the same mean size."""
+"""How much of each side is read before a switch."""
 
 RECORD_OVERHEAD_MIN_BYTES: Final = 16
 """The least that any of JetStream's storage types counts in addition to a message's subject, headers and payload."""
 
 
-async def channel_bytes(port: BrokerPort, channel: Channel, first: int, count: int) -> int:
+class Size(NamedTuple):
+    """The size of some messages, in bytes. The two values differ only if a part of the messages was not read."""
+
+    estimate: int
+    """The size if that part has the mean size of the others."""
+    most: int
+    """An upper bound, because that part can have any size. It is then all that the channel or stream stores."""
+
+    @classmethod
+    def of(cls, sample: Chunk, count: int, stored_bytes: int) -> "Size":
+        estimate = math.ceil(sample.size * count / max(sample.messages, 1))
+        is_cut = sample.messages < count and not _needs_more(sample.messages, sample.size, count)
+        return cls(estimate, stored_bytes if is_cut else estimate)
+
+
+async def channel_bytes(port: BrokerPort, channel: Channel, first: int, count: int) -> Size:
     """Return what the channel counts for `count` of its messages from the sequence `first` on."""
     read = size = 0
     while _needs_more(read, size, count):
@@ -33,20 +48,20 @@ async def channel_bytes(port: BrokerPort, channel: Channel, first: int, count: i
         first += len(messages)
         read += len(messages)
         size += sum(len(message) + channel.limits.message_overhead for message in messages)
-    return math.ceil(size * count / max(read, 1))
+    return Size.of(Chunk(read, size), count, channel.counted_bytes)
 
 
-async def stream_bytes(jetstream: JetStream, stream: str, first: int, count: int) -> int:
+async def stream_bytes(jetstream: JetStream, info: Info, first: int, count: int) -> Size:
     """Return the size of `count` of the stream's messages from the sequence `first` on. Raises JetStreamError."""
     read = size = 0
     if count:
-        async with aclosing(read_batches(jetstream, stream, first)) as batches:
+        async with aclosing(read_batches(jetstream, info["config"]["name"], first)) as batches:
             async for messages in batches:
                 read += len(messages)
                 size += sum(map(_record_bytes, messages))
                 if not _needs_more(read, size, count):
                     break
-    return math.ceil(size * count / max(read, 1))
+    return Size.of(Chunk(read, size), count, info["state"]["bytes"])
 
 
 def _needs_more(read: int, size: int, count: int) -> bool:

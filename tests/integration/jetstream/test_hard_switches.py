@@ -63,6 +63,19 @@ def test_unusually_large_backlog_evicts_no_unread_message(app: Application) -> N
     assert app.copied("uneven", 4501)[0][2000:] == [large, *early]
 
 
+@pytest.mark.spec("O1385")
+def test_sizes_that_grow_after_the_sample_evict_no_message_of_an_early_publisher(app: Application) -> None:
+    app.create("growing", max_bytes=13_000_000)
+    assert app.publish("growing", *["small"] * 100) == ""
+    app.settled("growing", 100)
+    block(app, "growing", *["a" * 100_000] * 100, *["b" * 900_000] * 4)
+    assert "raise the stream's limits" in refusal(app, "growing")
+
+    update(app, "growing", max_bytes=14_000_000)
+    move(app, "growing")
+    assert app.api("STREAM.INFO.growing")["state"]["first_seq"] == 1
+
+
 @pytest.mark.spec("O1386")
 def test_stream_that_refuses_a_large_message_gets_no_later_one_before_it(app: Application) -> None:
     app.create("ordered", max_bytes=30_000, discard="new")

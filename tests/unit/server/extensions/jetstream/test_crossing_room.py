@@ -81,25 +81,24 @@ def test_capacity_uses_the_larger_mean_and_the_limits_that_will_be_raised(channe
 def test_refusal_names_the_side_whose_limits_must_rise():
     assert limit_refusal(CHANNEL, limits(50), stream(max_msgs=50), 49, 1) == ""
     assert limit_refusal(CHANNEL, limits(50), stream(max_msgs=50), 0, 99) == ""
-    assert "channel keeps only about 50: raise the channel's" in limit_refusal(CHANNEL, limits(50), stream(), 50, 1)
+    assert "channel may keep only about 50: raise the channel's" in limit_refusal(CHANNEL, limits(50), stream(), 50, 1)
     assert "nats stream edit foo" in limit_refusal(CHANNEL, limits(), stream(max_msgs=50), 50, 1)
     assert limit_refusal(CHANNEL, limits(max_bytes=3000), stream(is_managed=True, max_bytes=3300), 29, 1) == ""
 
 
 @pytest.mark.spec("O1340")
 @pytest.mark.parametrize(("owed", "task"), [(60, "appending 60 messages"), (0, "copying 1 messages")])
-def test_accepted_loss_does_not_waive_the_disk_space(owed, task):
+def test_both_sides_need_disk_space(owed, task):
     disk = SimpleNamespace(stream_shortage=lambda task, *_: task, store_shortage=lambda task, _: task)
-    port = SimpleNamespace(disk=disk, limits_of=lambda _: limits(50))
-    assert shortage(port, CHANNEL, stream(), owed=owed, unread=1, accept_loss=True).startswith(task)
-    assert ("--accept-loss" in shortage(port, CHANNEL, stream(), owed=owed, unread=1)) == bool(owed)
+    port = SimpleNamespace(disk=disk)
+    assert shortage(port, CHANNEL, stream(), owed=owed, unread=1).startswith(task)
 
 
 @pytest.mark.spec("O1385")
 def test_refusal_uses_the_measured_size_of_the_exchanged_messages():
     assert limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1) == ""
-    assert "stream keeps only about 2" in limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1, mean=1000)
-    assert "channel keeps only about 3" in limit_refusal(CHANNEL, limits(max_bytes=3000), stream(), 3, 1, mean=1000)
+    assert "stream may keep only about 2" in limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1, mean=1000)
+    assert "channel may keep only about 3" in limit_refusal(CHANNEL, limits(max_bytes=3000), stream(), 3, 1, mean=1000)
 
 
 @pytest.mark.spec("O1387")
