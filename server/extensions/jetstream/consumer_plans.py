@@ -81,6 +81,16 @@ def is_finished(consumer: dict[str, Any]) -> bool:
     return metadata_of(consumer, STATE) in ("", FINISHED) and consumer["config"].get("pause_until") != PAUSED_UNTIL
 
 
+def furthest_behind(consumers: Consumers, origin: DurableIdentity) -> dict[str, Any] | None:
+    """Return that one of the durable's finished consumers which has the lowest position."""
+    finished = {key: info for key, info in consumers.items() if is_finished(info)}
+    own = [info for info in finished.values() if DurableIdentity.read(info) == origin]
+    # An application that declares its consumer erases the metadata.
+    named = [finished[key] for key in origin.consumer_names() if key in finished]
+    declared = [info for info in named if DurableIdentity.read(info) is None]
+    return min(own or declared, key=next_of, default=None)
+
+
 def is_declarable(config: Config) -> bool:
     """Return whether an application can declare the consumer with JetStream's default deliver policy."""
     return config.get("deliver_policy") == "all"

@@ -291,6 +291,21 @@ def test_replacement_does_not_skip_what_only_the_existing_consumer_can_deliver(l
 
 
 @pytest.mark.spec("O1288")
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_second_consumer_does_not_skip_what_only_the_first_can_deliver(
+    leader: Leader, bridge: Any, is_declared: bool
+) -> None:
+    resume_after_removal(leader)
+    if is_declared:
+        del bridge.consumers["d"]["config"]["metadata"]
+    error = move(leader, consumer="new")["error"]
+    assert "skip up to 2 messages" in error
+    assert "--consumer d --adopt" in error
+    assert bridge.starts() == {"d": 102}
+    assert move(leader, consumer="new", accept_loss=True)["result"]["given_up"] == 2
+
+
+@pytest.mark.spec("O1288")
 def test_replacement_may_skip_what_the_existing_consumer_has_acknowledged(leader: Leader, bridge: Any) -> None:
     resume_after_removal(leader)
     bridge.consumers["d"]["ack_floor"]["stream_seq"] = 103
