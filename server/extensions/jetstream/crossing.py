@@ -133,6 +133,17 @@ def current_crossing(channel: Channel, stream: str) -> Crossing | None:
     return crossing if crossing.reversed_at == binding.reversed_at else None
 
 
+def with_losses_unmirrored(binding: Binding, first: int) -> Binding:
+    """Return `binding` with its losses from the stream sequence `first` on recorded by their channel sequences.
+
+    They then survive a change of the offset.
+    """
+    later = difference(binding.losses.ranges, ((0, first - 1),))
+    in_channel = ((low - binding.offset, high - binding.offset) for low, high in later)
+    unmirrored = _shortened(union(binding.unmirrored, in_channel))
+    return replace(binding, losses=binding.losses.before(first), unmirrored=unmirrored)
+
+
 def union(*parts: Iterable[tuple[int, int]]) -> Ranges:
     """Return the sequences of all `parts` as ascending ranges. A part may contain empty ranges."""
     return tuple(SequenceSet((first, last) for first, last in chain(*parts) if first <= last).ranges())

@@ -150,6 +150,25 @@ def unrecorded_displacement_before_a_switch(world: World) -> None:
     _assert_switched(world)
 
 
+@scenario(is_clean=False)
+def forced_way_back_between_two_displacing_messages(world: World) -> None:
+    """The channel has room for only the first, and nothing is appended, so the stream ends with a mirrored message."""
+    world.reload(max_msgs=5)
+    _before(world, "Stan-Sequence: 8", lambda: world.publish_to_stream(1))
+    _displace(world)
+    world.catch_up()
+    model = world.site.model
+    receive = model.receive
+    model.receive = lambda packet: None if b"Stan-Appended" in packet.headers else receive(packet)
+    assert not world.move_publishers()
+    assert sum(one.is_copy for one in world.checker.timeline.messages) == 1
+
+    assert world.move_publishers(back=True, force=True)
+    model.receive = receive
+    row = world.status()
+    assert (row.lost, "another publisher" in row.trouble) == (2, True), row
+
+
 @scenario()
 def backlog_as_large_as_the_limits(world: World) -> None:
     world.reload(max_msgs=50)

@@ -151,9 +151,9 @@ class World(Simulation):
         for group in [one for one in self.groups if one is not self.owner]:
             self._command("change.channels.move", to=group.name)
 
-    def move_publishers(self) -> bool:
-        """Request that the publishers move to JetStream, and return whether that has finished."""
-        return bool((self._command("change.jetstream.publishers") or {}).get("is_done"))
+    def move_publishers(self, **options: bool) -> bool:
+        """Request that the publishers move to JetStream, or `back`, and return whether that has finished."""
+        return bool((self._command("change.jetstream.publishers", **options) or {}).get("is_done"))
 
     def _stop(self, groups: list[Group], seconds: float) -> None:
         """Kill all nodes of `groups`, and keep them down for a while."""
