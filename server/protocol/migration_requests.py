@@ -36,7 +36,7 @@ class MigratingDurable(Reply):
     consumer_lag: int | None = None
     """The number of messages that a moved durable's consumer has not acknowledged, or None if that is unknown."""
     dropped: int = 0
-    """A lower bound on the messages that the stream has removed before their delivery, as this leader has seen it."""
+    """A lower bound on the messages that the stream has removed before their delivery."""
     problem_kind: str = ""
     problem: str = ""
     """What is wrong with a moved durable's consumer. It is "" only if a check has just found nothing."""

@@ -52,7 +52,8 @@ def progress(
         ),
     ] = None,
     accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="Only warn of the messages that mirrors and sources have lost.")
+        bool,
+        typer.Option("--accept-loss", help="Only warn of the messages that mirrors, sources and consumers have lost."),
     ] = False,
     groups: Groups = "",
     partitions: Annotated[

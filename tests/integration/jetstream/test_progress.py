@@ -8,10 +8,11 @@ import shlex
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.clients.jetstream import Application, configure, jetstream_in
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import fetch
+from tests.support.network.raw_nats import RawNats
 from tests.support.servers.server_process import ServerProcess
 
 LEAVE = ("--leave", "scratch")
@@ -36,6 +37,14 @@ def follow(row):
     assert done.status == 0, done
 
 
+async def pull(app, consumer):
+    async with await RawNats.connect(app.url) as nats:
+        messages = asyncio.Queue()
+        nats.subscribe("pulled", messages.put_nowait)
+        nats.publish(f"$JS.API.CONSUMER.MSG.NEXT.{consumer}", b"1", reply="pulled")
+        return (await asyncio.wait_for(messages.get(), TIMEOUT_S)).data
+
+
 async def run_old_application(app, **names):
     """Subscribe without acknowledging anything, and return the rows that `progress` has meanwhile."""
     async with await RawClient.connect(app.url, "worker") as client:
@@ -45,7 +54,7 @@ async def run_old_application(app, **names):
     return rows
 
 
-@pytest.mark.spec("O1350", "O1351", "O1352")
+@pytest.mark.spec("O1350", "O1351", "O1352", "O1512")
 def test_the_suggested_commands_finish_a_migration(tmp_path):
     limits = 'store_limits { max_deliveries: 9, dead_letters: "dead.{channel}" }'
     options = configure(tmp_path / "stan.conf", ["orders"], jetstream='mirror: ["dead.>"]', streaming=limits)
@@ -85,9 +94,16 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
                 app.write("orders", "x", "y")
                 app.settled("orders", last)
             done = app.admin("jetstream", "progress", *LEAVE)
-            assert done.status == 0
             assert "has removed at least 2 messages before their delivery" in done.out
             assert consumer_metrics(server) == ["lag_messages 5", "problem consumer_lost 1"]
+
+            # After its next delivery, JetStream no longer shows that the consumer has missed anything.
+            assert asyncio.run(pull(app, "orders.billing")) == b"3"
+            server.restart()
+            app.settled("orders", 7)
+            status, rows = progress(app, *LEAVE)
+            assert (status, rows["billing"]["state"]) == (1, "lost")
+            assert progress(app, *LEAVE, "--accept-loss")[0] == 0
 
             rows = asyncio.run(run_old_application(app, durable_name="billing"))
             assert (rows["billing"]["state"], rows["billing"]["consumer"]) == ("both", "billing")

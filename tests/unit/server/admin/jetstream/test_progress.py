@@ -78,7 +78,8 @@ def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
         ({"client": "", "group": "g"}, ("not moved", 3, "stan-admin jetstream move-durable a d --group g")),
         ({"stream": "A", "consumer": "d", "is_online": True}, ("both", 3, f"{MOVE} --adopt")),
         (MOVED, ("done", 9, "")),
-        (MOVED | {"problem_kind": "consumer_lost"}, ("done", 9, "")),
+        (MOVED | {"problem_kind": "consumer_lost", "dropped": 4}, ("lost", 9, "")),
+        (MOVED | {"dropped": 4}, ("lost", 9, "")),
         (MOVED | {"problem_kind": "consumer_missing", "consumer_lag": None}, ("consumer missing", None, MOVE)),
         (MOVED | {"problem_kind": "consumer_unchecked"}, ("error", 9, "")),
         (MOVED | {"problem_kind": "consumer_skips"}, ("error", 9, MOVE)),
@@ -95,6 +96,7 @@ def test_state_lag_and_next_step_of_a_durable(fields, expected):
 def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
     channels = [channel(), channel(name="_STAN.outbox.eu.b", messages=0)]
     found = rows(channels, [durable(**MOVED, dropped=4)], [copy(**SOURCE, lacks_max_bytes=True)])
+    found = with_accepted_losses(found)
     assert [(row.blocks, len(row.warnings)) for row in found] == [(False, 1), (False, 1)]
 
     (row,) = rows(client_count=3, clients=["x"])

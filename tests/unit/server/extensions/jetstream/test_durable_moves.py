@@ -344,6 +344,7 @@ def test_move_waits_for_its_feature_level(leader: Leader, bridge: Any) -> None:
 def test_repeated_move_changes_only_what_its_options_add(leader: Leader, bridge: Any) -> None:
     move(leader)
     mark = mark_of(leader)
+    bridge.consumers["d"]["delivered"] = {"consumer_seq": 3, "stream_seq": 104}
     bridge.stored = {105}
     assert (move(leader)["result"], mark_of(leader)) == (MOVED | {"existed": True}, mark)
     for fields in ({"replace": True}, {"consumer": "other"}):
