@@ -49,7 +49,7 @@ def list_channels(
             return [read_channel(monitor, name)][offset:]
         return list(read_channels(monitor, offset=offset, limit=limit))
 
-    with listing(urls, server, read) as channels:
+    with listing(urls, server, read, as_json=as_json) as channels:
         for channel in channels:
             channel.pop("subscriptions", None)
         show(channels, as_json=as_json, render=lambda: channels_table(channels))
@@ -62,7 +62,7 @@ def show_channel(
     as_json: AsJson = False,
 ) -> None:
     """Show one channel with its subscriptions."""
-    with listing(urls, server, lambda monitor: read_channel(monitor, name)) as channel:
+    with listing(urls, server, lambda monitor: read_channel(monitor, name), as_json=as_json) as channel:
         subscriptions = subscriptions_of(channel)
         document = channel | {"subscriptions": subscriptions}
         show(document, as_json=as_json, render=lambda: _channel_tables(channel, subscriptions))

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from server.admin.access.monitoring_client import Entry
+from server.admin.access.monitoring_client import Entry, Monitor
 from server.admin.access.monitors import LocalServer, Urls
 from server.admin.terminal.columns import Column, Columns
 from server.admin.terminal.output import AsJson, show
@@ -41,7 +41,11 @@ def list_durables(
     as_json: AsJson = False,
 ) -> None:
     """List online, offline and moved durables, sorted by channel. A durable queue group has one row."""
-    with listing(urls, server, lambda monitor: consumers_of(selected_channels(monitor, name, channel))) as every:
+
+    def read(monitor: Monitor) -> list[Entry]:
+        return consumers_of(selected_channels(monitor, name, channel))
+
+    with listing(urls, server, read, as_json=as_json) as every:
         durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
         show(durables, as_json=as_json, render=lambda: durables_table(durables))
 

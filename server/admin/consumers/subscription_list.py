@@ -33,5 +33,5 @@ def list_subscriptions(
         every = (subscription for entry in channels for subscription in subscriptions_of(entry))
         return list(islice(every, offset, offset + limit if limit else None))
 
-    with listing(urls, server, read) as subscriptions:
+    with listing(urls, server, read, as_json=as_json) as subscriptions:
         show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))

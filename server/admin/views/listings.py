@@ -71,7 +71,9 @@ def selected_channels(monitor: Monitor, argument: str, option: str, **parameters
 
 
 @contextmanager
-def listing(urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result]) -> Iterator[Result]:
+def listing(
+    urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result], *, as_json: bool
+) -> Iterator[Result]:
     """Yield `read` applied to the best of the nodes that the options select, for the block to print (O1211).
 
     If that node is not ready or has no leader, the reason goes to stderr, and the command fails after the block.
@@ -83,7 +85,7 @@ def listing(urls: list[str] | None, server: str | None, read: Callable[[Monitor]
         serverz = listable_server(monitor)
         if doubt := doubt_about(monitor, serverz):
             warn(doubt)
-        note_coverage([serverz.get("cluster_group")])
+        note_coverage([serverz.get("cluster_group")], as_json=as_json)
         return doubt, read(monitor)
 
     with open_monitors(urls, server) as monitors:

@@ -35,7 +35,7 @@ def pending(
         every = pending_of(selected_channels(monitor, name, channel, leader=1))
         return every[offset:][: limit or None], monitor.take_fallback()
 
-    with listing(urls, server, read) as (rows, fallback):
+    with listing(urls, server, read, as_json=as_json) as (rows, fallback):
         show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
         if fallback and not as_json:
             warn(fallback)

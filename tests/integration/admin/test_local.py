@@ -111,7 +111,7 @@ def test_follower_reaches_every_cluster_group(tmp_path):
         transfer = f"cluster transfer {follower.node_id} --cluster_group eu --yes"
         assert run_on(us.nodes["c"], transfer)["leader"] == follower.node_id
 
-        for command in (("status",), ("channels", "ls", "--json")):
+        for command in (("status",), ("channels", "ls")):
             partial = in_process(*command, "--server", f"local://{us.nodes['c'].pid}")
             assert 'this covers only cluster group "us": `stan-admin groups ls` checks the others' in partial.err
 

@@ -141,6 +141,15 @@ def test_listing_of_a_node_that_is_not_ready_has_the_same_output_and_fails(comma
     assert (unready.status, unready.out) == (1, ready.out)
 
 
+@pytest.mark.parametrize("command", [*LISTINGS, "status"])
+def test_only_the_table_has_a_note_on_the_cluster_group_that_it_covers(command):
+    """A script may parse both output streams, as through the terminal of `kubectl exec -it`."""
+    node = {"cluster_group": "eu", "state": "CLUSTERED", "role": "Leader", "problems": [], "problems_omitted": 0}
+    node |= dict.fromkeys(("channels", "clients", "subscriptions", "total_msgs", "total_bytes"), 0)
+    assert 'this covers only cluster group "eu"' in list_empty_node(command, (200, "{}"), **node).err
+    assert "covers only" not in list_empty_node(f"{command} --json", (200, "{}"), **node).err
+
+
 @pytest.mark.parametrize("health", [(200, '{"error": "low disk"}'), (403, '{"error": "denied"}'), (503, "<html>")])
 def test_listing_has_no_warning_if_the_node_is_only_degraded_or_a_proxy_hides_its_health(health):
     done = list_empty_node("channels ls", health)
