@@ -334,7 +334,7 @@ class SqlBackend:
     def close(self) -> None:
         self._stopping.set()
         if self._tables is not None and self._tables.removals.leftovers:
-            logger.warning("%s still has rows of removed messages: start again before a rollback", self.place)
+            logger.warning("%s still has rows of removed messages: the next start deletes them", self.place)
         self._purge.close()
         if self._sizes is not None:
             self._sizes.close()
