@@ -2,7 +2,7 @@
 
 from server.config.units import quote
 from server.extensions.jetstream.api import time_ns
-from server.extensions.jetstream.consumer_plans import FINISHED, STATE, metadata_of
+from server.extensions.jetstream.consumer_plans import FINISHED, STATE, metadata_of, next_of
 from server.extensions.jetstream.stream_view import state_of
 from server.extensions.jetstream.streams import Info
 from store.entries.operations import MoveMark
@@ -68,6 +68,15 @@ def count_dropped(consumer: Info, previous: Info | None, stream: Info) -> int:
         return dropped
     passed = _position(consumer) - _position(previous) - deliveries
     return dropped + max(min(passed, removed_to - _position(previous)), 0)
+
+
+def backlog_bytes(consumer: Info, stream: Info) -> int:
+    """Estimate the size of a stream's messages from the first one that a consumer has not acknowledged."""
+    state = stream["state"]
+    if not (consumer["num_pending"] or consumer["num_ack_pending"]):  # its ack floor may be far behind nevertheless
+        return 0
+    count = min(state["last_seq"] + 1 - next_of(consumer), state["messages"])
+    return int(count * state["bytes"] // max(state["messages"], 1))
 
 
 def _position(consumer: Info) -> int:

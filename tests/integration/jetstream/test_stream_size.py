@@ -118,3 +118,43 @@ def test_trial_limit_that_a_crash_has_left_is_undone(tmp_path: Path) -> None:
         app.api("STREAM.UPDATE.orders", **config | {"max_bytes": 2 * LIMIT, "metadata": config["metadata"] | trial})
         server.start()
         assert publish(app, 601, 700)["config"] == config
+
+
+def mirroring_all(path: Path) -> tuple[str, ...]:
+    return configure(path, [], jetstream='mirror: ["*"]', streaming=f"store_limits {{ max_bytes: {LIMIT} }}")
+
+
+@pytest.mark.spec("O1500")
+@pytest.mark.parametrize("limits", ["max_file: 350KB", "max_file: 350KB, max_bytes_required: true"])
+def test_streams_give_their_steps_back_to_a_channel_that_is_created_later(tmp_path: Path, limits: str) -> None:
+    accounts = REQUIRED.replace("max_bytes_required: true", limits)
+    options = mirroring_all(tmp_path / "stan.conf")
+    with jetstream_in(tmp_path, accounts) as nats, ServerProcess(nats_url=nats.url, options=options):
+        app = Application(nats.url)
+        assert publish(app, 1, 900, "a")["config"]["max_bytes"] > 1.5 * LIMIT
+        app.api("CONSUMER.CREATE.a.idle", stream_name="a", config={"durable_name": "idle", "deliver_policy": "new"})
+        publish(app, 1, 500, "b")
+
+        assert publish(app, 1, 500, "c")["config"]["max_bytes"] == LIMIT
+        assert app.api("STREAM.INFO.a")["config"]["max_bytes"] == LIMIT
+        assert 'channel "c"' in app.settled("a", 900)["warning"]
+
+
+@pytest.mark.spec("O1500")
+def test_stream_keeps_its_steps_while_a_consumer_needs_them(tmp_path: Path) -> None:
+    nats = jetstream_in(tmp_path)
+    nats.configuration = nats.configuration.replace("200MB", "350KB")
+    with nats, ServerProcess(nats_url=nats.url, options=mirroring_all(tmp_path / "stan.conf")):
+        app = Application(nats.url)
+        before = publish(app, 1, 900, "a")["state"]["messages"]
+        app.api("CONSUMER.CREATE.a.slow", stream_name="a", config={"durable_name": "slow", "ack_policy": "explicit"})
+        publish(app, 1, 500, "b")
+        app.publish("c", *["x" * 1000] * 95)  # which the channel keeps, and for which the stream needs a limit
+
+        wait_until(lambda: 'channel "c"' in app.statuses()["b"].get("warning", ""), "the shortage", timeout_s=TIMEOUT_S)
+        app.settled("a", 900)  # which checks the stream again
+        assert app.api("STREAM.INFO.a")["state"]["messages"] == before
+        assert app.statuses()["c"]["trouble"]
+
+        app.api("CONSUMER.DELETE.a.slow")
+        assert not app.settled("c", 95).get("lost")
