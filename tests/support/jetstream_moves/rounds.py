@@ -49,7 +49,7 @@ DATA_API: Final = f"_STAN.data.{DEFAULT_CLUSTER_ID}"
 CONSUMER_EXISTS: Final = "does not match the durable's position"
 ORDERS_DIFFER: Final = ("have them in different orders", "Let the old application process", "application catch up")
 JOBS_RELEASED: Final = "the channel has removed"
-REPLACE_SKIPS: Final = "pass --adopt instead"
+REPLACE_SKIPS: Final = "--adopt instead"
 """Parts of the refusals for which the manual has other advice than to repeat the command."""
 
 
