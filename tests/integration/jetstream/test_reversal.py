@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import Application, configure, payloads, trouble
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads, trouble
 from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 
 MIRRORED = ("late", "raced", "again", "back", "restored", "few", "a.b", "a-b")
@@ -99,3 +100,29 @@ def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp
         settings("restored")
         server.start()
         assert old.copied("restored", 4) == (["1", "2", "z", "x"], [])
+
+
+@pytest.mark.spec("O1501")
+def test_recreated_stream_does_not_get_the_messages_that_were_mirrored_to_the_deleted_one(tmp_path: Path) -> None:
+    conf = tmp_path / "stan.conf"
+    options = configure(conf, [], jetstream='mirror: ["orders"]')
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options) as server:
+        app = Application(nats.url)
+        app.publish("orders", "1", "2", "3")
+        app.settled("orders", 3)
+        server.stop()
+        configure(conf, ["orders"])
+        server.start()
+        app.write("orders", "4")
+        app.settled("orders", 4)
+
+        app.api("STREAM.DELETE.orders")
+        app.create("orders", "x")
+        assert app.settled("orders", 1)["lost"] == 1  # every recreation counts as one
+        server.stop()
+        server.start()
+        app.write("orders", "y")
+
+        wait_until(lambda: app.statuses()["orders"]["last_sequence"] >= 2, "the source", timeout_s=TIMEOUT_S)
+        assert payloads(app, "orders") == "x y"
+        assert app.settled("orders", 2)["lost"] == 1
