@@ -184,6 +184,8 @@ class _Round:
         words = ["jetstream", "move-durable", CHANNEL, durable, *["--back"] * move.is_back]
         has_crossed = any(one.is_crossing for one in self._history.publisher_moves)
         is_work_queue = self._history.is_work_queue
+        # The server cannot tell which of the messages before a mirror's new start the channel has had.
+        has_mirror_resumed = any(one.side == STAN for one in self._history.publisher_moves)
         is_paused = False
 
         async def follow_advice(error: str) -> None:
@@ -192,7 +194,7 @@ class _Round:
                 words.append("--replace" if move.replaces else "--adopt")
             elif "--replace" in words and "has already moved" in error:
                 words.remove("--replace")
-            elif is_work_queue and REPLACE_SKIPS in error:
+            elif (is_work_queue or has_mirror_resumed) and REPLACE_SKIPS in error:
                 words[words.index("--replace")] = "--adopt"
             elif is_work_queue and move.is_back and JOBS_RELEASED in error:
                 if not is_paused:
