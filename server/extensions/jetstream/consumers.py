@@ -108,7 +108,7 @@ async def create_declarable(jetstream: JetStream, stream: str, config: Config) -
     undo, so it repeats no message even if the move is interrupted.
     """
     name, state = config["durable_name"], f"preparing {new_token()}"
-    final = config | {"deliver_policy": "all"}
+    final: Config = config | {"deliver_policy": "all"}
     first = final.pop("opt_start_seq")
     paused = final | _REFUSE_PULLS | {"metadata": final["metadata"] | {STATE: state}, "pause_until": PAUSED_UNTIL}
 

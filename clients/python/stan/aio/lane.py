@@ -105,7 +105,10 @@ class Lane:
         if self._frames is None or not nats.is_connected or nats.is_draining or len(payload) > nats.max_payload:
             call: asyncio.Task[None] = self._start(nats.publish(subject, payload, reply=reply))
             await asyncio.sleep(0)  # the call has now failed, or has buffered the message
-            return await _result(call, 0) if call.done() else call
+            if not call.done():
+                return call
+            await _result(call, 0)
+            return None
         stats = nats.stats
         stats["out_msgs"] += 1
         stats["out_bytes"] += len(payload)
