@@ -25,6 +25,7 @@ PYTHON: Final = str(ROOT / ".venv/bin/python")
 """The interpreter that `tools/setup` prepares. The checks that have no environment of their own use it."""
 
 OLDEST_NATS: Final = "2.10.25"
+OLDEST_PYTHON: Final = PROJECT["requires-python"].removeprefix(">=")
 NEWEST_PYTHON: Final = os.environ.get("NEWEST_PYTHON") or None
 
 SMOKE_TESTS: Final = (
@@ -184,9 +185,9 @@ def smoke_test(session: nox.Session, deprecations: str) -> None:
     session.run("python", "-m", "pytest", *options, *(session.posargs or SMOKE_TESTS))
 
 
-@nox.session
+@nox.session(python=OLDEST_PYTHON)
 def lowest(session: nox.Session) -> None:
-    """Run a smoke test with every dependency at its lower bound."""
+    """Run a smoke test with Python and every dependency at its lower bound."""
     bounds = [line.replace(">=", "==") for line in PROJECT["dependencies"]]
     for bound in bounds:
         if "==" not in bound:
