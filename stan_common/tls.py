@@ -12,6 +12,7 @@ import binascii
 import os
 import re
 import ssl
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
@@ -26,6 +27,8 @@ LEVEL_ANY: Final = 0
 
 _WEAK: Final = ("TOO_SMALL", "TOO_WEAK")
 """The suffixes of the error reasons with which OpenSSL rejects a weak certificate."""
+
+_MFD_CLOEXEC: Final = 1
 
 PEM_CERTIFICATE: Final = re.compile(
     rb"^(?:\xef\xbb\xbf|-----END CERTIFICATE-----)?-----BEGIN (\w+ )?CERTIFICATE-----([^-]*)", re.MULTILINE
@@ -120,11 +123,17 @@ def _without_blank_lines(path: str) -> Iterator[str]:
 
     Python loads a key only from a file, and a copy of a key must not reach a disk.
     """
-    create = getattr(os, "memfd_create", None)
-    if create is None:
+    if sys.platform != "linux":
         yield path
         return
-    with os.fdopen(create("pem"), "wb") as copy:
+
+    import ctypes  # noqa: PLC0415  the image's health check uses this module, and must stay small
+
+    # A Python that was built with old system headers, such as conda-forge's, lacks `os.memfd_create`.
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "memfd_create failed")
+    with os.fdopen(descriptor, "wb") as copy:
         copy.write(re.sub(rb"\n\s*\n", b"\n", Path(path).read_bytes()))
         copy.flush()
         yield f"/proc/self/fd/{copy.fileno()}"
