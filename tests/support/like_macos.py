@@ -1,4 +1,4 @@
-"""Makes Python on Linux resemble Python 3.11 on macOS. As a script, it runs the server that way, and without /proc.
+"""Makes Python on Linux resemble Python on macOS. As a script, it runs the server that way, and without /proc.
 
 Only Python code is affected: LMDB, nats-server and the kernel remain those of Linux.
 `macos_site/sitecustomize.py` applies the same changes to every Python process of a test run.
@@ -43,6 +43,9 @@ def like_macos(full_sync: Callable[[int], object] = os.fsync) -> Iterator[None]:
     with ExitStack() as stack:
         stack.enter_context(patch.object(sys, "platform", "darwin"))
         stack.enter_context(patch.multiple(fcntl, create=True, fcntl=control, F_FULLFSYNC=F_FULLFSYNC))
+        stack.enter_context(
+            patch.object(os, "process_cpu_count", os.cpu_count, create=True)
+        )  # as `os` defines it there
         for module, names in LINUX_ONLY.items():
             for name in vars(module).keys() & names.split():
                 stack.callback(setattr, module, name, getattr(module, name))
