@@ -84,3 +84,11 @@ def test_advice_for_an_unsuitable_python_works(checkout: Path) -> None:
 
     selection = advice.replace("/path/to/python3.11", sys.executable)
     assert subprocess.call(["sh", "-c", f"{selection}; tools/setup nox"], **options) == 0
+
+
+def test_python_that_pyenv_offers_only_outside_the_checkout_is_used(checkout: Path) -> None:
+    (checkout / ".python-version").write_text("3.99\n")
+    shim = checkout / "shim"
+    shim.write_text(f'#!/bin/sh\n[ ! -f .python-version ] && exec {sys.executable} "$@"\n')
+    shim.chmod(0o755)
+    assert subprocess.call(["tools/setup", "nox"], cwd=checkout, env=os.environ | {"PYTHON": str(shim)}) == 0
