@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from stan_common.file_checks import glob
 from store.files.fence import Fence
 from store.files.system import sync_directory
 
@@ -69,7 +70,7 @@ def is_paired(file: Path) -> bool:
 def recorded_extents(directory: Path) -> dict[Path, Extent]:
     """Return each extent file in `directory`, with the extent that its name records."""
     extents = {}
-    for file in directory.glob(f"*{EXTENT_SUFFIX}"):
+    for file in glob(directory, f"*{EXTENT_SUFFIX}"):
         if match := _STEM.fullmatch(file.stem):
             extents[file] = Extent(*map(int, match.groups()))
     return extents

@@ -40,6 +40,7 @@ from typing import Final
 
 from raft.constants import BALLAST_BYTES, PREPARE_STEP_BYTES, SEGMENT_MIN_BYTES, SPARE_SEGMENTS_MAX
 from raft.errors import SyncFailedError
+from stan_common.file_checks import exists, glob, is_dir
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import next_data, open_file, read_at, start_writeback, sync_data, sync_directory, write_at
 from store.files.volume import read_volume
@@ -192,7 +193,7 @@ class JournalFiles:
 
         self._retire_unused()
         self._spares: list[Path] = []
-        for spare in sorted(directory.glob(f"*{SPARE_SUFFIX}")):
+        for spare in sorted(glob(directory, f"*{SPARE_SUFFIX}")):
             if self._is_worth_keeping(spare):
                 self._spares.append(spare)
             else:
@@ -260,7 +261,7 @@ class JournalFiles:
         if self._is_wiped():
             return []
         rewritten = self._held.rewrite_small_files()
-        if self._lacks_extent() and self._directory.is_dir():
+        if self._lacks_extent() and is_dir(self._directory):
             rewritten.append(self._directory / "*.extent")
 
         if rewritten:  # the identity file holds the extent too
@@ -374,7 +375,7 @@ class JournalFiles:
                 try:
                     self._remove(segment)
                 except FileNotFoundError as error:
-                    if segment.file.exists():  # otherwise another program was faster
+                    if exists(segment.file):  # otherwise another program was faster
                         raise self._failure(segment.file, error) from error
                 sync_directory(self._directory)
 
@@ -573,7 +574,7 @@ class JournalFiles:
         try:
             yield
         except FileNotFoundError as error:
-            spares = [spare for spare in self._spares if spare.exists()]
+            spares = [spare for spare in self._spares if exists(spare)]
             if spares == self._spares and not self._is_wiped():
                 raise self._failure(file, error) from error
             self._spares = spares
@@ -595,7 +596,7 @@ def _sync(file: Path) -> None:
 
 
 def _create_directory(directory: Path) -> None:
-    if not directory.is_dir():
+    if not is_dir(directory):
         directory.mkdir(mode=0o700, parents=True)
         sync_directory(directory.parent)
 
@@ -661,4 +662,4 @@ def _record_sync_mode(directory: Path, fence: Fence, *, is_synced: bool) -> None
 
 def _free_spare_file(directory: Path) -> Path:
     candidates = (directory / f"{number}{SPARE_SUFFIX}" for number in range(1, 1_000_000))
-    return next(file for file in candidates if not file.exists())
+    return next(file for file in candidates if not exists(file))

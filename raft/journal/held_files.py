@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raft.errors import CorruptionError
+from stan_common.file_checks import exists
 from store.encryption.key_file import KEY_FILE
 from store.files.deleted import Fate, fate_of, write_back
 from store.files.fence import Fence
@@ -48,7 +49,7 @@ class HeldFiles:
         with suppress(FileNotFoundError):
             self.hold(directory / KEY_FILE)
             self._contents[directory / KEY_FILE] = (directory / KEY_FILE).read_bytes()
-        if (directory / UNSYNCED_FILE).exists():
+        if exists(directory / UNSYNCED_FILE):
             self._contents[directory / UNSYNCED_FILE] = b""
         with suppress(CorruptionError):
             if (identity := read_identity(directory)) is not None:
@@ -88,7 +89,7 @@ class HeldFiles:
     def has_small_files(self) -> bool:
         """Return whether the lock file and the other small files are in place. Raises OSError."""
         has_lock = fate_of(self._directory / LOCK_FILE, self._lock) is Fate.PRESENT
-        return has_lock and all(file.exists() for file in self._contents)
+        return has_lock and all(exists(file) for file in self._contents)
 
     def rewrite_small_files(self) -> list[Path]:
         """Write back the small files that are missing, and return them. Raises OSError or JournalInUseError."""
@@ -104,7 +105,7 @@ class HeldFiles:
             rewritten.append(lock_file)
 
         for file, content in self._contents.items():
-            if not file.exists():
+            if not exists(file):
                 write_back(file, content, self._fence)
                 rewritten.append(file)
         return rewritten

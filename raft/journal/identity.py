@@ -18,6 +18,7 @@ import google_crc32c
 
 from raft.constants import JOURNAL_FORMAT_VERSION, NODE_ID_MAX_BYTES
 from raft.errors import CorruptionError, IdentityError, JournalInUseError, VersionError
+from stan_common.file_checks import exists, glob
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import open_file, sync_file, try_lock
 
@@ -101,7 +102,7 @@ def read_identity(directory: Path) -> JournalIdentity | None:
     try:
         return decode_identity(file.read_bytes(), file)[0]
     except FileNotFoundError:
-        if _has_been_written(directory) and not file.exists():  # another process may have just created the journal
+        if _has_been_written(directory) and not exists(file):  # another process may have just created the journal
             raise CorruptionError(
                 file, 0, expected="an identity file for the existing segments", found="no file"
             ) from None
@@ -120,7 +121,7 @@ def remove_remnants(directory: Path, fence: Fence) -> None:
 
     A wipe misses the files that a running node creates or renames meanwhile. Call this only if the store is gone too.
     """
-    files = list(directory.glob("*"))
+    files = list(glob(directory, "*"))
     if any(file.suffix == SEGMENT_SUFFIX for file in files):
         return
     for file in files:
@@ -130,7 +131,7 @@ def remove_remnants(directory: Path, fence: Fence) -> None:
 
 def _has_been_written(directory: Path) -> bool:
     """Return whether `directory` has more than the empty first segment that an interrupted creation leaves."""
-    files = (file for file in directory.glob("*") if file.suffix in (SEGMENT_SUFFIX, SPARE_SUFFIX, EXTENT_SUFFIX))
+    files = (file for file in glob(directory, "*") if file.suffix in (SEGMENT_SUFFIX, SPARE_SUFFIX, EXTENT_SUFFIX))
     return any(file != segment_file(directory, 1) or file.stat().st_size for file in files)
 
 

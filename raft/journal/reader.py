@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from raft.errors import CorruptionError
+from stan_common.file_checks import exists, glob
 from stan_common.memory_budget import scaled
 
 from .extent import Extent, recorded_extents
@@ -46,7 +47,7 @@ def read_journal(
     extent, is_overlaid = find_extent(directory)
     recovery = JournalRecovery(
         seed,
-        was_synced=not (directory / UNSYNCED_FILE).exists(),
+        was_synced=not exists(directory / UNSYNCED_FILE),
         cipher=cipher,
         extent=extent,
         salvage=salvage,
@@ -58,7 +59,7 @@ def read_journal(
     if is_overlaid:
         own = _restored_segments(directory, numbers, extent, seed)
         recovery.leftovers = [segment_file(directory, number) for number in numbers if number not in own]
-        recovery.leftovers += directory.glob(f"*{SPARE_SUFFIX}")  # their frames may be newer than the copy's
+        recovery.leftovers += glob(directory, f"*{SPARE_SUFFIX}")  # their frames may be newer than the copy's
         numbers = own
 
     # Segments are numbered consecutively and reach at least the extent, so any missing number is damage.
@@ -161,4 +162,4 @@ def read_segment(file: Path) -> SegmentData:
 
 def segment_numbers(directory: Path) -> list[int]:
     """Return the numbers of all segment files in `directory`, in ascending order."""
-    return sorted(int(file.stem) for file in directory.glob("[0-9]" * 16 + SEGMENT_SUFFIX))
+    return sorted(int(file.stem) for file in glob(directory, "[0-9]" * 16 + SEGMENT_SUFFIX))

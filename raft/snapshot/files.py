@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from raft.messages import SNAPSHOT_ID_BYTES
+from stan_common.file_checks import exists, glob
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.room import CATCH_UP_SHARE, require_room, room_in
 from store.files.system import open_file, read_at, start_writeback, sync_directory, sync_file, write_at
@@ -50,7 +51,7 @@ def bytes_in_transit(directory: Path) -> int:
     """Return the size of the snapshots that the node with this data directory is sending or receiving."""
     size = 0
     with suppress(FileNotFoundError):  # a transfer has just ended
-        for path in (directory / SNAPSHOT_DIRECTORY).glob(f"*/*/{COPY_FILE}"):
+        for path in glob(directory / SNAPSHOT_DIRECTORY, f"*/*/{COPY_FILE}"):
             size += path.stat().st_size
     return size
 
@@ -150,7 +151,7 @@ class SnapshotFiles:
         self._incoming = directory / INCOMING_DIRECTORY
         self._numbers = count(1)
         for path in (self._outgoing, self._incoming):
-            if path.exists():
+            if exists(path):
                 shutil.rmtree(path)
             path.mkdir(mode=0o700, parents=True)
 

@@ -7,9 +7,10 @@ from typing import Annotated, Final
 import typer
 
 from server.admin.terminal.output import fail
+from stan_common.file_checks import descendants, glob, is_dir
 
 _INSTALLED: Final = Path(__file__).with_name("pages")
-_ROOT: Final = _INSTALLED if _INSTALLED.is_dir() else Path(__file__).parents[2]
+_ROOT: Final = _INSTALLED if is_dir(_INSTALLED) else Path(__file__).parents[2]
 """The directory that contains `docs` and the changelog. The wheel and the images keep the checkout's layout."""
 
 
@@ -37,7 +38,8 @@ def manual(
 
 def page_files() -> dict[str, Path]:
     """Return the file of each page by its name."""
-    paths = (*_ROOT.glob("CHANGELOG.md"), *(_ROOT / "docs").rglob("*.md"))  # a build may have lacked the changelog
+    in_docs = (path for path in descendants(_ROOT / "docs") if path.suffix == ".md")
+    paths = (*glob(_ROOT, "CHANGELOG.md"), *in_docs)  # a build may have lacked the changelog
     return {_page_name(path.relative_to(_ROOT).as_posix()): path for path in paths}
 
 

@@ -10,6 +10,7 @@ from psycopg import OperationalError
 
 from server.config.units import quote
 from server.errors import OptionError
+from stan_common.file_checks import is_file
 from store.sql.libpq import connection_arguments, settings_in_effect
 from store.sql.source import DataSource
 
@@ -72,7 +73,7 @@ def _hidden_files(settings: Mapping[str, str], names: tuple[str, ...]) -> Iterat
     """Warn of files that this process can read, although the server's user or unit may not."""
     for name in names:
         path = Path(settings.get(name, "")).resolve()
-        if not path.is_file():
+        if not is_file(path):
             continue
         if any(map(path.is_relative_to, _HIDDEN_BY_UNIT)) or not path.stat().st_mode & stat.S_IROTH:
             yield (

@@ -9,6 +9,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from stan_common.file_checks import exists
+
 SPARE_PACKAGE: Final = "nats_streaming_spare"
 """The top-level directory of the wheel that contains the spare `nats`. A checkout and the image have none."""
 
@@ -24,7 +26,7 @@ def _is_intact() -> bool:
     Only nats-py has `errors.py`. Uninstalling nats-py removes the files that both libraries have.
     """
     directory = _directory_of("nats")
-    return directory is not None and (directory / "aio/client.py").exists() and not (directory / "errors.py").exists()
+    return directory is not None and exists(directory / "aio/client.py") and not exists(directory / "errors.py")
 
 
 if not _is_intact() and (_spare := _directory_of(SPARE_PACKAGE)):

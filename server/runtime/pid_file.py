@@ -12,6 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
+from stan_common.file_checks import is_file
 from store.files.system import try_lock
 
 logger = logging.getLogger(__name__)
@@ -57,7 +58,7 @@ class PidFile:
     def remove(self) -> None:
         """Remove the PID file after a failed startup, if this process wrote it."""
         path = Path(self._path)
-        if self._is_written and path.is_file():
+        if self._is_written and is_file(path):
             try:
                 path.unlink()
             except OSError as error:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from server.errors import OptionError, os_reason
+from stan_common.file_checks import glob
 from store.files.system import open_file, try_lock
 from store.files.temporary import is_abandoned
 
@@ -79,7 +80,7 @@ class PortsFile:
             self._lock = None
 
     def _remove_abandoned(self) -> None:
-        for path in self.path.parent.glob(_NAME.format("*")):
+        for path in glob(self.path.parent, _NAME.format("*")):
             if is_abandoned(path):
                 path.unlink(missing_ok=True)
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from server.errors import DataError
+from stan_common.file_checks import exists, glob
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY
 from store.files.volume import mount_of
 
@@ -64,7 +65,7 @@ def locked(path: Path, directory: Path) -> Iterator[None]:
 
     Both kinds are taken because the original server uses one or the other, depending on the system.
     """
-    if not path.exists():
+    if not exists(path):
         yield
         return
     try:
@@ -86,17 +87,19 @@ def locked(path: Path, directory: Path) -> Iterator[None]:
 def original_files(directory: Path) -> list[Path]:
     """Return the files with the original's clients, subscriptions and messages."""
     patterns = (FOREIGN_FILE, CLIENTS_FILE, f"*/{SUBSCRIPTIONS_FILE}", MESSAGE_FILES)
-    return sorted(path for pattern in patterns for path in directory.glob(pattern) if path.parent.name != OWN_DIRECTORY)
+    return sorted(
+        path for pattern in patterns for path in glob(directory, pattern) if path.parent.name != OWN_DIRECTORY
+    )
 
 
 def all_original_files(directory: Path) -> list[Path]:
     """Return all files of the original's store, except for its archives."""
     locks = (directory / name for name in (LOCK_FILE, TRUNCATE_FILE))
-    return [*original_files(directory), *_index_files(directory), *filter(Path.exists, locks)]
+    return [*original_files(directory), *_index_files(directory), *filter(exists, locks)]
 
 
 def _index_files(directory: Path) -> list[Path]:
-    return sorted(directory.glob("*/msgs.[0-9]*.idx"))
+    return sorted(glob(directory, "*/msgs.[0-9]*.idx"))
 
 
 def file_stamps(directory: Path) -> list[tuple[str, int, int]]:
@@ -136,7 +139,7 @@ def _find_writer(files: list[Path]) -> int | None:
     for file in files:
         with suppress(FileNotFoundError):  # a running server has deleted it
             inodes.add(_inode(file))
-    for process in PROCESSES.glob("[0-9]*"):
+    for process in glob(PROCESSES, "[0-9]*"):
         with suppress(OSError):  # the process has exited, or belongs to another user
             if any(_writes(descriptor, names, inodes) for descriptor in (process / "fd").iterdir()):
                 return int(process.name)

@@ -23,6 +23,7 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Final, Self
 
+from stan_common.file_checks import exists, glob, is_dir, is_symlink
 from store.archive.slices import ArchiveSlice
 from store.entries.message import timestamp_ns
 from store.files.fence import NO_FENCE, Fence
@@ -102,18 +103,18 @@ class SliceWriter:
         returned. This call blocks. Raises OSError, in which case the slice's files are removed.
         """
         marker = self._due / f"{archive_slice.channel_id}-{archive_slice.first_seq}-{archive_slice.last_seq}"
-        if marker.is_symlink():
+        if is_symlink(marker):
             return 0
         size, share = (part_bytes(self._directory), ARCHIVE_PART_SHARE) if archive_slice.is_part else (0, ARCHIVE_SHARE)
         require_room(self._directory, size, "archiving", "remove archived files, or enlarge the volume", share=share)
         subdirectory = self._directory / DIRECTORY / archive_slice.channel
         for needed in (self._due.parent, self._due, subdirectory):
-            if not needed.exists():
+            if not exists(needed):
                 needed.mkdir(mode=0o700)
                 sync_directory(needed.parent)
         taken = {other.data_file for other in self._unsynced}
         names = (_names(subdirectory, number) for number in count(archive_slice.first_seq))
-        files = next(files for files in names if files[0] not in taken and not any(map(Path.exists, files)))
+        files = next(files for files in names if files[0] not in taken and not any(map(exists, files)))
         archived = ArchivedSlice(archive_slice.channel, *files, marker, archive_slice.is_part, self._fence)
         try:
             with ExitStack() as opened:
@@ -197,18 +198,18 @@ def unfinished_slices(directory: Path, fence: Fence = NO_FENCE) -> list[Archived
     """
     due = directory / DIRECTORY / DUE_DIRECTORY
     slices = []
-    markers = due.iterdir() if due.exists() else ()
+    markers = due.iterdir() if exists(due) else ()
     for marker in sorted(markers, key=lambda marker: [int(number) for number in marker.name.split("-")]):
         _, channel, name = marker.readlink().parts
         data_file, index_file = _names(directory / DIRECTORY / channel, int(name.rpartition(".")[2]))
         archive_slice = ArchivedSlice(channel, data_file, index_file, marker, fence=fence)
         _rename_files(archive_slice)
-        if data_file.exists():
+        if exists(data_file):
             slices.append(archive_slice)
         else:
             archive_slice.done()
-    for subdirectory in due.parent.glob("*"):
-        if subdirectory.is_dir() and not any(subdirectory.iterdir()):
+    for subdirectory in glob(due.parent, "*"):
+        if is_dir(subdirectory) and not any(subdirectory.iterdir()):
             subdirectory.rmdir()
     return slices
 

@@ -9,6 +9,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
+from stan_common.file_checks import exists
 from store.files.fence import Fence
 from store.files.system import open_file, sync_directory, sync_file
 
@@ -47,7 +48,7 @@ def fate_of(path: Path, descriptor: int) -> Fate:
         named = path.stat()
     except FileNotFoundError:
         with suppress(OSError):  # NFS reports a stale handle if another machine has deleted the file
-            if not path.parent.exists() and os.fstat(descriptor).st_nlink:
+            if not exists(path.parent) and os.fstat(descriptor).st_nlink:
                 return Fate.MOVED
         return Fate.DELETED
     held = os.fstat(descriptor)

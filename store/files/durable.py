@@ -4,6 +4,7 @@ import errno
 from itertools import takewhile
 from pathlib import Path
 
+from stan_common.file_checks import exists
 from store.files.system import sync_directory
 
 
@@ -21,7 +22,7 @@ def sync_if_possible(directory: Path) -> None:
 
 def create_durably(directory: Path, mode: int = 0o700) -> None:
     """Create `directory` and its parents if they are missing, and fsync the parent of each new one. Raises OSError."""
-    missing = list(takewhile(lambda path: not path.exists(), (directory, *directory.parents)))
+    missing = list(takewhile(lambda path: not exists(path), (directory, *directory.parents)))
     directory.mkdir(mode=mode, parents=True, exist_ok=True)
     for path in missing:
         sync_if_possible(path.parent)

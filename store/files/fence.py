@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote
 
+from stan_common.file_checks import exists, is_dir, is_file
 from store.files.system import descriptors_writing, open_file, try_lock_range
 from store.files.volume import mount_of
 
@@ -118,17 +119,17 @@ class NfsFence(Fence):
         workspaces.mkdir(mode=0o700, exist_ok=True)
         self._workspace = workspaces / _unique_name()
         self._workspace.mkdir(mode=0o700)
-        earlier = [path for path in workspaces.iterdir() if path != self._workspace and path.is_dir()]
+        earlier = [path for path in workspaces.iterdir() if path != self._workspace and is_dir(path)]
         check_lock()  # proves that no successor's workspace was listed, and that every successor will list this one
         for workspace in earlier:
             self._revoke(workspace)
 
     def take_over(self, directory: Path) -> None:
-        if not directory.is_dir():
+        if not is_dir(directory):
             return
         _refresh(directory)
         for file in directory.iterdir():
-            if file.is_file() and os.access(file, os.W_OK):
+            if is_file(file) and os.access(file, os.W_OK):
                 with suppress(FileNotFoundError):
                     _await_writers(file)
 
@@ -234,14 +235,14 @@ class NfsFence(Fence):
                     raise
                 self._check_lock()
                 _refresh(workspace.parent)
-                if workspace.exists():
+                if exists(workspace):
                     continue
             return
 
     def _put_back(self, displaced: Path, *, is_unfinished: bool) -> None:
         target = self._directory / unquote(displaced.name.removeprefix(DISPLACED_PREFIX), errors="surrogateescape")
         _refresh(target.parent)
-        if not target.exists():
+        if not exists(target):
             displaced.replace(target)
         elif is_unfinished:  # a server that ignored the workspace has found no file, and has created one
             kept = displaced.replace(target.with_name(target.name + KEPT_SUFFIX))

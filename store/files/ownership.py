@@ -15,6 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from stan_common.file_checks import exists, glob, is_dir
 from store.files.durable import create_durably
 
 logger = logging.getLogger(__name__)
@@ -34,7 +35,7 @@ class Owner(NamedTuple):
 def owner_of(path: Path) -> Owner:
     """Return the owner of `path`, or of its nearest existing parent."""
     path = path.absolute()
-    status = next(filter(Path.exists, (path, *path.parents))).stat()
+    status = next(filter(exists, (path, *path.parents))).stat()
     return Owner(status.st_uid, status.st_gid)
 
 
@@ -108,7 +109,7 @@ def hand_over(directory: Path, owner: Owner) -> None:
 def create_owned(directory: Path, owner: Owner) -> None:
     """Durably create `directory` and its missing parents for `owner`. Existing directories keep their owners."""
     for path in reversed((directory, *directory.parents)):
-        if not path.exists():
+        if not exists(path):
             mode = 0o700 if path == directory else 0o777
             with keep_owner(owner, [path]):
                 create_durably(path, mode)
@@ -157,7 +158,7 @@ def _file_system_user(owner: Owner, *, may_override: bool = True) -> Iterator[bo
 def _is_writable(path: Path, owner: Owner) -> bool:
     """Return whether `owner` may change `path` and its entries, or else create it."""
     try:
-        needed = [path, *filter(Path.exists, path.glob("*"))] if path.exists() else [path.parent]
+        needed = [path, *filter(exists, glob(path, "*"))] if exists(path) else [path.parent]
         return all(_allows_writing(one.stat(), owner) for one in needed)
     except PermissionError:  # a network file system ignores capabilities
         return False
@@ -171,7 +172,7 @@ def _allows_writing(status: os.stat_result, owner: Owner) -> bool:
 
 
 def _give_trees(paths: Sequence[Path], owner: Owner) -> None:
-    for path in map(Path.resolve, filter(Path.exists, paths)):
+    for path in map(Path.resolve, filter(exists, paths)):
         with _warn_on_failure(path):
             parent = os.open(path.parent, os.O_RDONLY)
             try:
@@ -182,7 +183,7 @@ def _give_trees(paths: Sequence[Path], owner: Owner) -> None:
 
 
 def _give_contents(path: Path, owner: Owner) -> None:
-    if sys.platform != "win32" and path.is_dir():
+    if sys.platform != "win32" and is_dir(path):
         for _, directories, files, directory in os.fwalk(path):
             _give_entries(directory, [*directories, *files], owner)
 

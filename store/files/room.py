@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from stan_common.file_checks import exists, glob
 from store.files.directory import LOCK_FILE
 from store.files.volume import Volume, read_volume
 
@@ -105,7 +106,7 @@ def is_served(directory: Path) -> bool:
     This sees only the processes that Linux lets this one inspect, such as those of the same user and container.
     """
     device = device_of(directory)
-    for process in Path("/proc").glob("[0-9]*"):
+    for process in glob(Path("/proc"), "[0-9]*"):
         with suppress(OSError):
             for file in () if process.name == str(os.getpid()) else (process / "fd").iterdir():
                 with suppress(FileNotFoundError):  # it has just been closed
@@ -121,7 +122,7 @@ def device_of(directory: Path) -> int:
 
 def _existing(directory: Path) -> Path:
     path = directory.absolute()
-    return next(place for place in (path, *path.parents) if place.exists())
+    return next(place for place in (path, *path.parents) if exists(place))
 
 
 def mib(size: int) -> str:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from stan_common.file_checks import descendants, glob
 from store.files.system import is_owned_by_user, open_file, try_lock
 
 OWNER_FILE: Final = "owner.lock"
@@ -43,7 +44,7 @@ class TemporaryDirectory:
     def __init__(self, prefix: str, parent: Path | None = None) -> None:
         """Remove abandoned directories with the same `prefix`, then create the new directory."""
         parent = default_parent() if parent is None else parent
-        for sibling in parent.glob(f"{prefix}*"):
+        for sibling in glob(parent, f"{prefix}*"):
             if is_abandoned(sibling / OWNER_FILE):
                 shutil.rmtree(sibling, ignore_errors=True)
         self.path = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
@@ -60,14 +61,14 @@ class TemporaryDirectory:
             mount_id = BOOT_ID.read_bytes() + str(own.st_dev).encode()
             os.write(lock, mount_id)
 
-        for sibling in self.path.parent.glob(f"{prefix}*"):
+        for sibling in glob(self.path.parent, f"{prefix}*"):
             locked = sibling / OWNER_FILE
             with suppress(OSError):
                 status = locked.lstat()
                 if sibling == self.path or status.st_uid != own.st_uid or not stat.S_ISREG(status.st_mode):
                     continue
                 is_lock_visible = status.st_size == len(mount_id) > 0 and locked.read_bytes() == mount_id
-                changed_s = max(path.lstat().st_mtime for path in (locked, *sibling.rglob("*")))
+                changed_s = max(path.lstat().st_mtime for path in (locked, *descendants(sibling)))
                 if (is_lock_visible or own.st_mtime - changed_s > UNCHANGED_MIN_S) and _is_unlocked(locked):
                     shutil.rmtree(sibling, ignore_errors=True)
 

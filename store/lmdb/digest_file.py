@@ -18,6 +18,7 @@ from typing import Final
 
 import google_crc32c
 
+from stan_common.file_checks import glob
 from store.encryption.keyring import Keyring
 from store.errors import StoreError
 from store.files.system import sync_directory, sync_file
@@ -33,7 +34,7 @@ _CHANGE: Final = struct.Struct("<QQQ")
 
 
 def digest_files(directory: Path) -> list[Path]:
-    return list(directory.glob(f"{PREFIX}*"))
+    return list(glob(directory, f"{PREFIX}*"))
 
 
 class DigestFile:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from stan_common.file_checks import exists
 from store.errors import StoreError
 from store.files.deleted import Fate, fate_of
 from store.lmdb.backend import DataFileSpace, LmdbBackend
@@ -106,7 +107,7 @@ class FileMaintenance:
             if environment.file is not None:
                 fate = fate_of(path, environment.file.fileno())
             else:
-                fate = Fate.PRESENT if path.exists() else Fate.DELETED
+                fate = Fate.PRESENT if exists(path) else Fate.DELETED
             return fate if shared is backend.at_path else None
         return None
 

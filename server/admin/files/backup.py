@@ -29,6 +29,7 @@ from server.storage.backup.output import Target
 from server.storage.backup.verify import VerifiedContents
 from server.storage.directory.last_backup import forget_piped, record_attempt, record_backup, record_piped
 from server.storage.directory.location import DataPaths
+from stan_common.file_checks import exists
 
 if TYPE_CHECKING:
     from server.admin.files.backup_doubts import Examination
@@ -167,7 +168,7 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
             wait_s=wait,
         )
         notes = with_free_process_id(partial(_examine, examination, created))
-        if notes.doubts and file != STANDARD_STREAM and file.exists():
+        if notes.doubts and file != STANDARD_STREAM and exists(file):
             file = file.with_name(file.name + DOUBTFUL_SUFFIX)
         planned = _planned(file, identity, notes)
 
@@ -249,7 +250,7 @@ def _check_file(file: Path, *, may_replace: bool, dry_run: bool) -> None:
             fail("cannot write a backup to a terminal: redirect standard output, or pass a file name")
     elif os.path.exists(file) and not os.path.isfile(file):  # noqa: PTH110, PTH113  these raise no PermissionError
         fail(f'"{file}" is not a regular file: to write to a pipe or a device, pass - and redirect standard output')
-    elif file.exists() and not may_replace:
+    elif exists(file) and not may_replace:
         typer.confirm(f"Replace {file}?", abort=True, err=True)
 
 
@@ -274,7 +275,7 @@ def _name_of(file: Path) -> str:
 def _show_dry_run(
     paths: DataPaths, file: Path, series: Series | None, planned: BackupFile, *, survivor: bool, as_json: bool
 ) -> None:
-    replaces = file != STANDARD_STREAM and file.exists()
+    replaces = file != STANDARD_STREAM and exists(file)
     effect = f'Backing up "{paths.path}" {"replaces" if replaces else "writes to"} {_name_of(file)}'
     document: dict[str, object] = {"path": str(file), "replaces": replaces, "doubts": planned.doubts}
     if series is not None:

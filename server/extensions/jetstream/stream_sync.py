@@ -25,6 +25,7 @@ from server.config.nats_tree import lower_keys
 from server.config.units import parse_duration
 from server.extensions.jetstream.embedded import Embedded
 from server.storage.streams.layout import META_FILE, SUBDIRECTORY
+from stan_common.file_checks import exists, glob
 from store.files.system import sync_directory, sync_file
 from store.machine.state import Channel
 
@@ -141,13 +142,13 @@ class StreamFiles:
     def sync(self, directory: Path, stream: str) -> bool:
         """Fsync a stream in the `store_dir` `directory`, and return whether it is there. Blocks. Raises OSError."""
         # The mirror does not know the name of its account.
-        candidates = (account / "streams" / stream for account in directory.glob(f"{SUBDIRECTORY}/*"))
-        roots = [root for root in candidates if (root / META_FILE).exists()]
+        candidates = (account / "streams" / stream for account in glob(directory, f"{SUBDIRECTORY}/*"))
+        roots = [root for root in candidates if exists(root / META_FILE)]
 
         synced: dict[Path, os.stat_result] = {}
         for root in roots:
             directories: set[Path] = set()
-            for file in (*root.glob("meta.*"), *root.glob("msgs/*.key"), *root.glob("msgs/*.blk")):
+            for file in (*glob(root, "meta.*"), *glob(root, "msgs/*.key"), *glob(root, "msgs/*.blk")):
                 with suppress(FileNotFoundError):  # limits have removed its messages
                     status = file.stat()
                     before = self._synced.get(file)

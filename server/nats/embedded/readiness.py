@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from stan_common.file_checks import glob
+
 POLL_S: Final = 0.02
 """Polling interval for the ports file. nats-server takes about 40 ms to write it."""
 
@@ -78,7 +80,7 @@ def is_busy(before_s: float, after_s: float) -> bool:
 
 
 def _find(directory: Path, pid: int, logged_port: int) -> ChildPorts | None:
-    for path in directory.glob(f"*_{pid}.ports"):
+    for path in glob(directory, f"*_{pid}.ports"):
         with suppress(OSError):
             return parse_ports(path.read_text(), logged_port)
     return None

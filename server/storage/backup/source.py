@@ -10,6 +10,7 @@ from server.storage.backup.file import BackupReader
 from server.storage.backup.output import create_file
 from server.storage.backup.records import decode_records
 from server.storage.phases import Advance, BeginPhase
+from stan_common.file_checks import is_file
 from store.encryption.keyring import Keyring
 from store.errors import CorruptionError
 from store.files.room import is_served, require_room
@@ -101,7 +102,7 @@ def extract_data_file(reader: BackupReader, file: Path, require: Require, begin:
 @contextmanager
 def _data_file(source: Source, reader: BackupReader, begin: BeginPhase) -> Iterator[Path]:
     """Verify the backup's checksum, and yield a file that LMDB can open. For a stream, that is a temporary copy."""
-    if isinstance(source, Path) and source.is_file():
+    if isinstance(source, Path) and is_file(source):
         for _ in _with_progress(reader.chunks(), begin(READING, reader.size)):
             pass
         yield source

@@ -14,6 +14,7 @@ from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.source import VERIFYING, Source, check_backup, open_backup
 from server.storage.directory.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
+from stan_common.file_checks import is_dir
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -89,7 +90,7 @@ def verify(source: Source, operator_key: OperatorKey | None = None, begin: Begin
 
     `operator_key` is needed for encrypted data. Raises BackupError, DataError, StoreError, RaftError, OSError.
     """
-    if isinstance(source, Path) and source.is_dir():
+    if isinstance(source, Path) and is_dir(source):
         return _verify_directory(source, operator_key, begin)
     return _verify_backup(source, operator_key, begin)
 

@@ -19,6 +19,7 @@ from server.config.model import Options
 from server.runtime.logs import output
 from server.runtime.logs.crash import report_crashes
 from server.storage.damage.advice import REPAIR_ADVICE
+from stan_common.file_checks import exists, is_dir
 from store.errors import CorruptionError, LockLostError, WriteError
 from store.files.directory import STORE_DIRECTORY, own_directory
 from store.lmdb.environment import DATA_FILE
@@ -40,7 +41,7 @@ def check_earlier_run(directory: Path, *, is_clustered: bool) -> bool:
     more about the store than a kill. A server that is not clustered can only log the result, so it starts first.
     """
     crash_file = directory / CRASH_FILE
-    content = crash_file.read_text(errors="replace") if crash_file.exists() else ""
+    content = crash_file.read_text(errors="replace") if exists(crash_file) else ""
     report = content.removeprefix(UNCHECKED)
     if SIGNAL_REPORT in report:
         logger.warning("the last run crashed: %s", report.strip())
@@ -67,7 +68,7 @@ def check_after(directory: Path, error: BaseException | None) -> None:
 
 def _check(directory: Path) -> None:
     data_file = directory / STORE_DIRECTORY / DATA_FILE
-    if data_file.exists() and data_file.stat().st_size:
+    if exists(data_file) and data_file.stat().st_size:
         check_records(data_file)
 
 
@@ -84,7 +85,7 @@ def _crash_file(options: Options) -> Path | None:
     if options.store != "FILE":
         return None
     directory = own_directory(Path(options.dir))
-    return directory / CRASH_FILE if (directory / STORE_DIRECTORY).is_dir() else None
+    return directory / CRASH_FILE if is_dir(directory / STORE_DIRECTORY) else None
 
 
 @contextmanager

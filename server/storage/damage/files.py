@@ -22,6 +22,7 @@ from raft.membership import Configuration, decode_configuration
 from server.config.model import Options
 from server.errors import DataError
 from server.storage.directory.location import DIVERGED_FILE, ClusterRecord, find_set_aside, write_record
+from stan_common.file_checks import exists, glob, is_symlink
 from store.encryption.key_file import KEY_FILE
 from store.errors import CorruptionError, StoreError
 from store.files.directory import STORE_DIRECTORY, DataDirectory, own_directory
@@ -46,7 +47,7 @@ class DamagedNodeError(DataError):
 
 def check_complete(directory: Path) -> None:
     """Raise CorruptionError if the last run was setting its files aside."""
-    if (directory / UNFINISHED_DIRECTORY).exists():
+    if exists(directory / UNFINISHED_DIRECTORY):
         raise CorruptionError(str(directory), "a journal and a store", f"a part of them in {UNFINISHED_DIRECTORY}")
 
 
@@ -57,7 +58,7 @@ def rebuildable_directory(options: Options) -> Path | None:
 
 def set_aside(directory: Path, record: ClusterRecord) -> Path:
     """Durably move the journal and the store, and return their new data directory. Raises StoreError or OSError."""
-    name = next(f"damaged.{number}" for number in count(1) if not any(directory.glob(f"*.{number}")))
+    name = next(f"damaged.{number}" for number in count(1) if not any(glob(directory, f"*.{number}")))
     unfinished, journal = directory / UNFINISHED_DIRECTORY, record.journal_directory
     moved = replace(record, log_path=journal / name)
     lock = DataDirectory(directory)
@@ -67,16 +68,16 @@ def set_aside(directory: Path, record: ClusterRecord) -> Path:
         write_record(unfinished, moved)
 
         moved.journal_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for spare in journal.glob(f"*{SPARE_SUFFIX}"):  # a new journal is not created beside them
+        for spare in glob(journal, f"*{SPARE_SUFFIX}"):  # a new journal is not created beside them
             spare.unlink()
         for pattern in (IDENTITY_FILE, KEY_FILE, UNSYNCED_FILE, f"*{SEGMENT_SUFFIX}", f"*{EXTENT_SUFFIX}"):
-            for file in sorted(journal.glob(pattern)):
+            for file in sorted(glob(journal, pattern)):
                 file.rename(moved.journal_directory / file.name)
 
         # If an interrupted attempt has moved the store, the one here is the empty directory that locking creates.
-        if lock.store_path.is_symlink():
+        if is_symlink(lock.store_path):
             _move_link(lock.store_path, unfinished / STORE_DIRECTORY)
-        elif not (unfinished / STORE_DIRECTORY).exists():
+        elif not exists(unfinished / STORE_DIRECTORY):
             lock.store_path.rename(unfinished / STORE_DIRECTORY)
 
         # The last rename lets the node start, so every move must be durable before it.
@@ -92,7 +93,7 @@ def set_aside(directory: Path, record: ClusterRecord) -> Path:
 def _move_link(link: Path, moved: Path) -> None:
     """Move the symbolic link to a store. A rename would break a relative link, and so hide a diverged store."""
     store = link.resolve()
-    if not moved.exists():
+    if not exists(moved):
         moved.symlink_to(store, target_is_directory=True)
     sync_directory(moved.parent)
     link.unlink()
@@ -108,7 +109,7 @@ def were_encrypted(directory: Path, journal: Path) -> bool:
         with suppress(StoreError):
             check_structure(place / STORE_DIRECTORY / DATA_FILE)
             return read_meta(place / STORE_DIRECTORY, layout.KEYS_KEY) is not None
-    return any(any(journal.glob(f"{place.name}/*/{KEY_FILE}")) for place in places)
+    return any(any(glob(journal, f"{place.name}/*/{KEY_FILE}")) for place in places)
 
 
 def delete_set_aside(directory: Path, journal: Path, current: Configuration) -> None:
@@ -120,8 +121,8 @@ def delete_set_aside(directory: Path, journal: Path, current: Configuration) -> 
                 logger.error("keeping this node's damaged files in %s: they have entries that the cluster lacks", kept)
             else:
                 # `place` is deleted last, because its cluster record is how the next start finds the rest.
-                for part in filter(Path.exists, (journal / place.name, place / STORE_DIRECTORY, place)):
-                    if not part.is_symlink():  # the operator may have reused its target
+                for part in filter(exists, (journal / place.name, place / STORE_DIRECTORY, place)):
+                    if not is_symlink(part):  # the operator may have reused its target
                         shutil.rmtree(part)
     except OSError as error:
         logger.warning("cannot delete this node's damaged files until the next start: %s", error)

@@ -21,6 +21,7 @@ from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.errors import DataError
 from server.storage.damage.advice import REPLACE_ADVICE
 from server.storage.directory.location import JOURNAL_DIRECTORY
+from stan_common.file_checks import exists
 from store.encryption.key_file import KEY_FILE, read_key_file
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
@@ -56,10 +57,10 @@ class Repair:
         self._fence = fence
         marker = directory / MARKER_FILE
         if not is_enabled:
-            if marker.exists():
+            if exists(marker):
                 marker.unlink()
             return
-        if marker.exists():
+        if exists(marker):
             raise DataError(REPEATED_TEXT)
         marker.touch(mode=0o600)
         sync_directory(directory)

@@ -15,6 +15,7 @@ from server.config.units import quote
 from server.errors import DataError
 from server.storage.directory.location import RECORD_FILE, DataLocation
 from server.storage.directory.pairing import check_newest_journal, is_ahead
+from stan_common.file_checks import exists, glob
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE
 
@@ -29,7 +30,7 @@ def check_linked_files(directory: Path, location: DataLocation, options: Options
         return
 
     # A cluster node may apply an entry before it has written it, and a repair may shorten the journal.
-    was_clustered = options.cluster is not None or (directory / RECORD_FILE).exists()
+    was_clustered = options.cluster is not None or exists(directory / RECORD_FILE)
     check_shared_files(directory, journal, may_be_ahead=was_clustered or options.file.truncate_bad_eof)
 
 
@@ -48,7 +49,7 @@ def _check_spares(journal: Path) -> None:
 
     A journal's own spares have only frames that precede its end.
     """
-    spares = [file for file in journal.glob(f"*{SPARE_SUFFIX}") if file.stat().st_nlink > 1]
+    spares = [file for file in glob(journal, f"*{SPARE_SUFFIX}") if file.stat().st_nlink > 1]
     if not spares:
         return
 

@@ -24,6 +24,7 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from server.storage.directory.release import newer_release_text, read_newer_release
+from stan_common.file_checks import exists, glob, is_dir
 from store.errors import ForeignDirectoryError, IdentityError
 from store.files.directory import FOREIGN_FILE, LOCK_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DataDirectory, own_directory
 from store.files.ownership import Owner, keep_owner, owner_of
@@ -73,7 +74,7 @@ class ClusterRecord:
 def _journal_in(log_path: Path, cluster_id: str) -> Path:
     """Return the journal's directory. After a takeover, it is a subdirectory of the original's Raft directory."""
     taken_over = log_path / cluster_id / OWN_DIRECTORY
-    return taken_over if taken_over.is_dir() else taken_over.parent
+    return taken_over if is_dir(taken_over) else taken_over.parent
 
 
 class DamagedRecordError(DataError):
@@ -128,7 +129,7 @@ def write_record(directory: Path, record: ClusterRecord) -> None:
 def find_set_aside(directory: Path) -> list[Path]:
     """Return the directories to which this node has moved damaged files (O930), but no operator's of a similar name."""
     places = []
-    for place in sorted(directory.glob("damaged.[0-9]*")):
+    for place in sorted(glob(directory, "damaged.[0-9]*")):
         with suppress(DataError, OSError):
             if (record := read_record(place)) is not None and record.log_path.name == place.name:
                 places.append(place)
@@ -191,7 +192,7 @@ def record_without_store(directory: Path, options: Options) -> ClusterRecord | N
         return None
     log_path = options.cluster.log_path_of(record.cluster_id, record.node_id).absolute()
     record = replace(record, log_path=log_path, has_joined=False)
-    return record if record.journal_directory.is_dir() else None  # its volume may not be mounted
+    return record if is_dir(record.journal_directory) else None  # its volume may not be mounted
 
 
 def random_node_id() -> str:
@@ -342,7 +343,7 @@ class DataPaths:
 
     @property
     def is_diverged(self) -> bool:
-        return self.is_clustered and (self.journal / DIVERGED_FILE).exists()
+        return self.is_clustered and exists(self.journal / DIVERGED_FILE)
 
     @property
     def owner(self) -> Owner:
@@ -370,15 +371,15 @@ def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
     """
     given, path = path, own_directory(path)
     store = path / STORE_DIRECTORY
-    if not (store / DATA_FILE).exists():
-        if (given / FOREIGN_FILE).exists():
+    if not exists(store / DATA_FILE):
+        if exists(given / FOREIGN_FILE):
             raise ForeignDirectoryError(str(given))
-        if (path / RECORD_FILE).exists():  # the record does not name the type of store
+        if exists(path / RECORD_FILE):  # the record does not name the type of store
             raise DataError(
                 f'"{path}" belongs to a cluster node, but has no file store: with -st SQL, use the database\'s own'
                 f' tools, such as pg_dump or mysqldump; with -st FILE, "{store / DATA_FILE}" is missing'
             )
-        actual = "no such directory" if not path.is_dir() else "a directory without it"
+        actual = "no such directory" if not is_dir(path) else "a directory without it"
         raise DataError(
             f'"{path}" is not the data directory of a file store: expected "{store / DATA_FILE}", found {actual};'
             " specify the server's -dir (a server with -st MEMORY, the default, has no data directory; with -st SQL,"
@@ -388,7 +389,7 @@ def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
     if record is not None and log_path is not None:
         record = replace(record, log_path=log_path)
     journal = path / JOURNAL_DIRECTORY if record is None else record.journal_directory
-    if not journal.is_dir():
+    if not is_dir(journal):
         advice = "run this command where the server runs"
         if record is not None:
             advice += ", or pass --log-path if the command has that option"

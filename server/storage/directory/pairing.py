@@ -27,6 +27,7 @@ from server.config.units import quote
 from server.errors import DataError
 from server.storage.directory.location import RECORD_FILE, DataPaths, find_data_paths
 from server.storage.streams.layout import SUBDIRECTORY
+from stan_common.file_checks import exists, glob
 from store.errors import DirectoryInUseError, StoreError
 from store.files.directory import RUN_TOKEN_SUFFIX, STORE_DIRECTORY, DataDirectory
 from store.files.system import sync_directory
@@ -59,7 +60,7 @@ def read_data_path(part: Path) -> Path | None:
 
 def find_tokens(part: Path) -> list[Path]:
     # A linked part may be a volume that has other files.
-    return list(part.glob("[0-9a-f]" * TOKEN_DIGITS + RUN_TOKEN_SUFFIX))
+    return list(glob(part, "[0-9a-f]" * TOKEN_DIGITS + RUN_TOKEN_SUFFIX))
 
 
 def check_recorded(directory: Path, part: Path, option: str = "") -> None:
@@ -117,14 +118,14 @@ def check_newest_journal(directory: Path, journal: Path, *, may_be_ahead: bool) 
                 )
 
     if tokens := find_tokens(store):
-        has_crashed_elsewhere = not all((journal / token.name).exists() for token in tokens)
+        has_crashed_elsewhere = not all(exists(journal / token.name) for token in tokens)
     elif _is_outside(directory, store) and not may_be_ahead:
         # A store from before 0.13.0 has no token even after a crash, but it does record a clean stop.
         has_crashed_elsewhere = not _was_stopped_cleanly(store) and is_ahead(store, journal)
     else:
         has_crashed_elsewhere = False
 
-    if has_crashed_elsewhere and not (journal / CONFIRMATION_FILE).exists():
+    if has_crashed_elsewhere and not exists(journal / CONFIRMATION_FILE):
         raise DataError(
             f"the store {quote(str(store.resolve()))} was not stopped cleanly, and last ran with another journal than"
             f" {quote(str(journal))}: start the server on the directory with that journal. If it is gone, create the"
@@ -144,7 +145,7 @@ def record_directory(directory: Path, journal: Path) -> None:
     for part in _parts(directory, journal):
         is_outside = _is_outside(directory, part)
         # The cluster record has the journal's absolute path, so a copy names it even if it is in this directory.
-        is_named = part == journal and (directory / RECORD_FILE).exists()
+        is_named = part == journal and exists(directory / RECORD_FILE)
         previous = read_data_path(part)
         if previous == directory or not (is_outside or is_named):
             continue
@@ -170,7 +171,7 @@ def renew_token(directory: DataDirectory, journal: Path) -> Path | None:
 
     # The order of these steps keeps the invariant after a crash at any point.
     created = [journal / name, store / name] if is_linked else []
-    earlier = [*find_tokens(store), *find_tokens(journal), *journal.glob(CONFIRMATION_FILE)]
+    earlier = [*find_tokens(store), *find_tokens(journal), *glob(journal, CONFIRMATION_FILE)]
     try:
         for token in created:
             directory.fence.touch(token)
@@ -201,7 +202,7 @@ def _other_owner(directory: Path, part: Path) -> DataPaths | None:
 
     with suppress(OSError, DataError, StoreError):  # there is no data at that path any more
         other = find_data_paths(recorded)
-        its_parts = [_content_of(one) for one in _parts(other.path, other.journal) if one.exists()]
+        its_parts = [_content_of(one) for one in _parts(other.path, other.journal) if exists(one)]
         if not other.path.samefile(directory) and any(map(_content_of(part).samefile, its_parts)):
             return other
     return None

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from server.version import VERSION
+from stan_common.file_checks import glob
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
 
@@ -18,7 +19,7 @@ _SUFFIX: Final = ".release"
 
 
 def record_release(journal: Path, fence: Fence = NO_FENCE) -> None:
-    own, recorded = journal / f"{VERSION}{_SUFFIX}", set(journal.glob(f"*{_SUFFIX}"))
+    own, recorded = journal / f"{VERSION}{_SUFFIX}", set(glob(journal, f"*{_SUFFIX}"))
     if recorded == {own}:
         return
     try:
@@ -32,7 +33,7 @@ def record_release(journal: Path, fence: Fence = NO_FENCE) -> None:
 
 def read_newer_release(journal: Path) -> str | None:
     """Return the release that last wrote to `journal`, if it is newer than this one."""
-    return next((file.stem for file in journal.glob(f"*{_SUFFIX}") if is_newer(file.stem)), None)
+    return next((file.stem for file in glob(journal, f"*{_SUFFIX}") if is_newer(file.stem)), None)
 
 
 def is_newer(release: str) -> bool:

@@ -8,6 +8,7 @@ from pydantic import BaseModel, ValidationError
 
 from server.storage.migrate.shared_directory import FileStamp, file_key
 from server.storage.original_lock import MESSAGE_FILES
+from stan_common.file_checks import glob
 from store.files.directory import OWN_DIRECTORY
 from store.files.room import require_room
 from store.lmdb.environment import DATA_FILE
@@ -41,10 +42,10 @@ def check_room(directory: Path, *, is_compressing: bool = False) -> None:
     """Raise NoRoomError unless the rest of the original's messages fits. Either server may be running."""
     staging = directory / OWN_DIRECTORY / STAGING_DIRECTORY
     note = read_note(staging)
-    sizes = {file_key(directory, path): _size(path) for path in directory.glob(MESSAGE_FILES)}
+    sizes = {file_key(directory, path): _size(path) for path in glob(directory, MESSAGE_FILES)}
     new_bytes = _growth(sizes, {key: file.size for key, file in note.files.items() if "/msgs." in key})
     if is_compressing:
-        new_bytes = int(new_bytes * compressed_share(directory.glob(MESSAGE_FILES)))
+        new_bytes = int(new_bytes * compressed_share(glob(directory, MESSAGE_FILES)))
 
     needed = max(int(new_bytes * SPACE_FACTOR) - (_size(staging / DATA_FILE) - note.store_bytes), 0)
     advice = "enlarge the volume, or import into another with nats-streaming-server import stan-file"

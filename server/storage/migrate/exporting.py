@@ -27,6 +27,7 @@ from server.storage.migrate.stages import DirectoryEvent
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE
 from server.storage.phases import Advance, BeginPhase, copy_file, no_phases
 from server.storage.streams.layout import location_of, streams
+from stan_common.file_checks import descendants, exists, is_file
 from store.constants import FILE_MESSAGE_OVERHEAD
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
@@ -96,7 +97,7 @@ def export_data(
     """
     for directory, log_path in nodes:
         # Without server.dat, a start checks nothing either: the operator may have renamed it to choose our data.
-        if (directory / FOREIGN_FILE).exists():
+        if exists(directory / FOREIGN_FILE):
             SharedDirectory(directory, log_path).check(DirectoryEvent.EXPORTED)
 
     sources = [find_data_paths(*node) for node in nodes]
@@ -422,13 +423,13 @@ def _write_nodes(
 
 
 def _file_sizes(root: Path) -> dict[Path, int]:
-    return {path: path.stat().st_size for path in root.rglob("*") if path.is_file()}
+    return {path: path.stat().st_size for path in descendants(root) if is_file(path)}
 
 
 def _sync_tree(root: Path, begin: BeginPhase) -> None:
     sizes = _file_sizes(root)
     advance = begin("Flushing to disk", sum(sizes.values()))
-    for path in (*root.rglob("*"), root):
+    for path in (*descendants(root), root):
         if path in sizes:
             with path.open("r+b") as file:
                 sync_file(file.fileno())

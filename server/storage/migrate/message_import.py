@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Protocol
 
 from server.storage.migrate.source import OriginalData, content
+from stan_common.file_checks import exists
 from store.encryption.payloads import PayloadCipher
 from store.entries.message import seq as read_seq
 from store.entries.message import timestamp_ns
@@ -192,7 +193,7 @@ def _copy_file(source: OriginalData, reader: MessageReader, path: Path, target: 
 def _index(source: OriginalData, path: Path, messages: Buffer) -> Iterator[SliceIndex | None]:
     """Open the original server's `.idx` file for the message file `path`, or yield None if none is usable."""
     path = path.with_suffix(".idx")
-    if not path.exists():
+    if not exists(path):
         yield None
         return
     with content(path) as entries:

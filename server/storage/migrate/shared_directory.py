@@ -16,6 +16,7 @@ from server.storage.directory.location import read_record
 from server.storage.migrate import stages
 from server.storage.migrate.stages import DirectoryEvent, DirectoryFacts, DirectoryStage
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE, original_files
+from stan_common.file_checks import exists
 from store.errors import StoreError
 from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, TAKEOVER_FILE, own_directory
 from store.files.system import sync_directory, sync_file
@@ -88,16 +89,16 @@ class SharedDirectory:
         record = self.read_record()
         if record is not None and not record.is_committed:
             record = None
-        has_store = (self.own / STORE_DIRECTORY / DATA_FILE).exists()
+        has_store = exists(self.own / STORE_DIRECTORY / DATA_FILE)
         if not has_store and record is None:
-            return stages.stage_of(DirectoryFacts(has_original=(self.path / FOREIGN_FILE).exists()))
+            return stages.stage_of(DirectoryFacts(has_original=exists(self.path / FOREIGN_FILE)))
 
         # A failed start of the original rewrites server.dat and creates empty files, so neither proves anything.
         files = {name: path for name, path in self._files().items() if path.name != FOREIGN_FILE and _has_records(path)}
         if record is None:  # the original leaves this file in every subdirectory that it has opened as a channel
             channel = self.path / STORE_DIRECTORY if self.own == self.path else self.own
             return stages.stage_of(
-                DirectoryFacts(bool(files), has_data=True, original_has_written=(channel / SUBSCRIPTIONS_FILE).exists())
+                DirectoryFacts(bool(files), has_data=True, original_has_written=exists(channel / SUBSCRIPTIONS_FILE))
             )
 
         # `migrate finish` deletes these two files first, so the lack of one shows that it has begun.
@@ -136,7 +137,7 @@ class SharedDirectory:
     def read_record(self) -> TakeoverRecord | None:
         file = self.own / TAKEOVER_FILE
         try:
-            return TakeoverRecord.model_validate_json(file.read_bytes()) if file.exists() else None
+            return TakeoverRecord.model_validate_json(file.read_bytes()) if exists(file) else None
         except ValidationError as error:
             text = f"{quote(str(file))} is damaged: {error.errors()[0]['msg']}; restore it from a copy"
             raise DataError(text) from error
@@ -154,7 +155,7 @@ class SharedDirectory:
 
     def _files(self) -> dict[str, Path]:
         files = {file_key(self.path, path): path for path in original_files(self.path)}
-        if self.raft_directory is not None and (log := self.raft_directory / RAFT_FILE).exists():
+        if self.raft_directory is not None and exists(log := self.raft_directory / RAFT_FILE):
             files[ascii(RAFT_FILE)] = log
         return files
 
@@ -176,7 +177,7 @@ class SharedDirectory:
             return _head(path) != record.heads[name]
 
         # If the record has no `heads`, only a stop file shows that the original has not served.
-        return not (self.own / FORMER_STOP_FILE).exists()
+        return not exists(self.own / FORMER_STOP_FILE)
 
 
 def file_key(directory: Path, path: Path) -> str:
@@ -184,7 +185,7 @@ def file_key(directory: Path, path: Path) -> str:
 
 
 def _has_records(path: Path) -> bool:
-    return path.exists() and path.stat().st_size > EMPTY_BYTES
+    return exists(path) and path.stat().st_size > EMPTY_BYTES
 
 
 def _head(path: Path) -> int:

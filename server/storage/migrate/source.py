@@ -30,6 +30,7 @@ from server.storage.original_lock import (
     locked,
     unused,
 )
+from stan_common.file_checks import exists, glob, is_dir, is_file
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
@@ -64,7 +65,7 @@ class RaftFiles:
 def find_raft_files(place: str, info: ServerInfo, log_path: Path | None) -> RaftFiles:
     """Locate the Raft files of the clustered server `info`, whose store is in `place`. Raises DataError."""
     directory = None if log_path is None else log_path / info.cluster_id
-    if directory is None or not (directory / RAFT_FILE).is_file():
+    if directory is None or not is_file(directory / RAFT_FILE):
         raise DataError(
             f'"{place}" belongs to the clustered node "{info.node_id}": its subscriptions are in its replication log.'
             " Specify the node's -cluster_log_path"
@@ -72,7 +73,7 @@ def find_raft_files(place: str, info: ServerInfo, log_path: Path | None) -> Raft
         )
     candidates = [
         (_snapshot_end(path), path.with_name(STATE_FILE))
-        for path in directory.glob(f"snapshots/*/{META_FILE}")
+        for path in glob(directory, f"snapshots/*/{META_FILE}")
         if path.parent.suffix != UNFINISHED_SUFFIX
     ]
     end, snapshot = max(candidates, default=(LogEnd(), None))
@@ -165,7 +166,7 @@ class OriginalData:
 def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
     """Lock and read the original server's file store in `directory`. Raises DataError, StoreError, OSError."""
     info = read_info(directory, reading)
-    if (directory / OWN_DIRECTORY / STORE_DIRECTORY).exists():
+    if exists(directory / OWN_DIRECTORY / STORE_DIRECTORY):
         raise DataError(
             f'this server has its own data in "{directory}", which an import would omit: start the server on that'
             " directory, or back it up and restore the backup. To import only the original's files, first move that"
@@ -180,8 +181,8 @@ def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
 def read_info(directory: Path, reading: ReadOptions) -> ServerInfo:
     """Read the cluster ID and node ID from the original's data directory. Raises DataError, StoreError, OSError."""
     path = directory / FOREIGN_FILE
-    if not path.is_file():
-        is_native = (directory / STORE_DIRECTORY).is_dir()
+    if not is_file(path):
+        is_native = is_dir(directory / STORE_DIRECTORY)
         actual = "this server's own format, which needs no import" if is_native else f"no {FOREIGN_FILE}"
         raise DataError(f'"{directory}" is not a file store of the original server: found {actual}')
     with content(path) as data:
@@ -220,7 +221,7 @@ def list_messages(directory: Path, info: ServerInfo, reading: ReadOptions, confi
     for entry in sorted(directory.iterdir()):
         if entry.name == OWN_DIRECTORY:
             continue
-        if entry.is_dir():
+        if is_dir(entry):
             with suppress(FileNotFoundError):
                 _find_slices(source, entry)
         elif entry.name not in KNOWN_FILES:
@@ -265,7 +266,7 @@ def _read_standalone(source: OriginalData, directory: Path) -> None:
         replay_clients(records, source.clients, str(path))
     for name, channel in source.channels.items():
         path = directory / name / SUBSCRIPTIONS_FILE
-        if not path.exists():
+        if not exists(path):
             continue
         with _salvaging(source), content(path) as data:
             records = read_records(data, str(path), source.checksum, is_typed=True)

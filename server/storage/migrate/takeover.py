@@ -56,6 +56,7 @@ from server.storage.migrate.source import (
 from server.storage.migrate.stages import DirectoryEvent, DirectoryStage
 from server.storage.new_directory import NewNode, create_journal
 from server.storage.original_lock import RAFT_FILE, locked, unused
+from stan_common.file_checks import exists
 from store.encryption.operator_key import OperatorKey
 from store.errors import IdentityError, StoreError
 from store.files.directory import (
@@ -123,7 +124,7 @@ class Takeover:
             self.record = known
             self._install()
 
-        if stage is not DirectoryStage.ORIGINAL or (self._own / STORE_DIRECTORY).exists():
+        if stage is not DirectoryStage.ORIGINAL or exists(self._own / STORE_DIRECTORY):
             return False
         self._begin_import(known)
         return True
@@ -143,7 +144,7 @@ class Takeover:
         self.record = shared.new_record(node_id, read_note(self._staging).files)
 
         # `_install` would replace this journal.
-        if self._journal.exists():
+        if exists(self._journal):
             raise DataError(
                 f"{quote(str(self._journal))} is the Raft log of an earlier takeover, and may have messages that exist"
                 f" nowhere else: put {quote(str(self._own))} back, or move the log elsewhere to import the original's"
@@ -255,12 +256,12 @@ class Takeover:
     def _install(self) -> None:
         """Run steps 4 and 5 of a committed takeover, unless they are complete. Safe to repeat after a crash."""
         options, record = self._options, self.record
-        if not self._staging.exists():
+        if not exists(self._staging):
             return
 
         # Without an index, the store has only messages that `join` has kept, which may differ from the cluster's.
         member = Member(record.node_id, record.incarnation)
-        if not record.index and (self._staging / DATA_FILE).exists():
+        if not record.index and exists(self._staging / DATA_FILE):
             mark_unverified(self._staging, StoreIdentity(options.cluster_id, *member))
         (self._staging / NOTE_FILE).unlink(missing_ok=True)
 
@@ -374,7 +375,7 @@ def _reopened(
 
 
 def _clear(directory: Path) -> None:
-    if directory.exists():
+    if exists(directory):
         shutil.rmtree(directory)
     directory.mkdir(mode=0o700)
 

@@ -17,6 +17,7 @@ from server.config.nats_jetstream import Identity
 from server.config.render import EnvironmentName, Renderable, render
 from server.config.units import quote
 from server.errors import DataError
+from stan_common.file_checks import exists, glob
 from store.files.durable import create_durably
 
 from .layout import CONFIG_FILE, RAFT_DIRECTORY, SUBDIRECTORY, streams
@@ -51,9 +52,9 @@ def _conflict(directory: Path, identity: Identity) -> str:
     groups = f"{SUBDIRECTORY}/*/{RAFT_DIRECTORY}"
     if not identity.cluster_name:
         # Only a replicated stream has a Raft group. NATS 2.10 keeps the "R1" in its name when it adds replicas.
-        is_replicated = any(directory.glob(f"{groups}/S-R?F-*"))
+        is_replicated = any(glob(directory, f"{groups}/S-R?F-*"))
         return "with replicas, which a standalone NATS server cannot open: add the routes" if is_replicated else ""
-    if not (peer_files := list(directory.glob(f"{groups}/_meta_/peers.idx"))):
+    if not (peer_files := list(glob(directory, f"{groups}/_meta_/peers.idx"))):
         return "of a standalone NATS server, which a clustered one would delete: start without -cluster and -routes"
     if (recorded := recorded_identity(directory)) is not None:
         return _difference(recorded, identity)
@@ -114,7 +115,7 @@ def record_identity(directory: Path, identity: Identity, domain: str, *, is_encr
     text = f"{_COMMENT}{_KEY_COMMENT if is_encrypted else ''}{render(settings).rstrip()}\n{record}\n"
     file, content = directory / CONFIG_FILE, text.encode(errors="surrogateescape")
     with suppress(OSError):  # a server must be able to start on a full disk
-        if not (file.exists() and file.read_bytes() == content):
+        if not (exists(file) and file.read_bytes() == content):
             create_durably(directory.parent)
             create_durably(directory)
             file.with_suffix(".new").write_bytes(content)

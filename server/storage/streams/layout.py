@@ -17,6 +17,7 @@ from typing import Final
 
 from server.config.units import quote
 from server.errors import DataError
+from stan_common.file_checks import exists, glob
 from store.encryption.key_file import KEY_FILE
 from store.files.directory import own_directory
 
@@ -42,17 +43,17 @@ NEWEST_TESTED: Final = (2, 15)
 
 def streams(directory: Path) -> list[Path]:
     """Return the directory of each stream. Names that start with a dot are skipped: nats-server is deleting those."""
-    return sorted(file.parent for file in directory.glob(f"{SUBDIRECTORY}/*/streams/[!.]*/{META_FILE}"))
+    return sorted(file.parent for file in glob(directory, f"{SUBDIRECTORY}/*/streams/[!.]*/{META_FILE}"))
 
 
 def file_stores(directory: Path) -> list[Path]:
     """Return the directories that contain messages: those of the streams, and of JetStream's Raft logs."""
-    logs = directory.glob(f"{SUBDIRECTORY}/*/{RAFT_DIRECTORY}/*/{META_FILE}")
+    logs = glob(directory, f"{SUBDIRECTORY}/*/{RAFT_DIRECTORY}/*/{META_FILE}")
     return streams(directory) + sorted(file.parent for file in logs)
 
 
 def consumers_of(stream: Path) -> list[Path]:
-    return [file.parent for file in stream.glob(f"{CONSUMERS_DIRECTORY}/*/{META_FILE}")]
+    return [file.parent for file in glob(stream, f"{CONSUMERS_DIRECTORY}/*/{META_FILE}")]
 
 
 def account_of(stream: Path) -> str:
@@ -61,11 +62,11 @@ def account_of(stream: Path) -> str:
 
 def is_clustered(directory: Path) -> bool:
     """Return whether the streams belong to a JetStream cluster, whose other nodes may have further ones."""
-    return any(directory.glob(f"{SUBDIRECTORY}/*/{RAFT_DIRECTORY}/_meta_"))
+    return any(glob(directory, f"{SUBDIRECTORY}/*/{RAFT_DIRECTORY}/_meta_"))
 
 
 def has_key(directory: Path) -> bool:
-    return (directory / KEY_DIRECTORY / KEY_FILE).exists()
+    return exists(directory / KEY_DIRECTORY / KEY_FILE)
 
 
 def record_location(data_directory: Path, directory: Path) -> None:
@@ -82,7 +83,7 @@ def location_of(data_directory: Path) -> Path:
     """Return the directory in which the node's embedded JetStream last kept its streams. It may not exist."""
     data_directory = own_directory(data_directory)
     file = data_directory / LOCATION_FILE
-    return Path(os.fsdecode(file.read_bytes())) if file.exists() else data_directory / SUBDIRECTORY
+    return Path(os.fsdecode(file.read_bytes())) if exists(file) else data_directory / SUBDIRECTORY
 
 
 def is_located(data_directory: Path) -> bool:
@@ -117,4 +118,4 @@ def check_version(directory: Path, starting: str = "") -> None:
 
 def _recorded_version(directory: Path) -> str:
     file = directory / VERSION_FILE
-    return file.read_text("utf-8", "replace") if file.exists() else ""
+    return file.read_text("utf-8", "replace") if exists(file) else ""

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from server.config.units import friendly_bytes, quote
+from stan_common.file_checks import is_dir
 from store.files.volume import read_volume
 
 from .layout import streams
@@ -32,7 +33,7 @@ def measure_streams(directory: Path, volumes: Iterable[Path]) -> list[StreamSize
 
     The list is empty unless they are on one of `volumes`, and together take at least SHARE_MIN of its used space.
     """
-    if not directory.is_dir() or directory.stat().st_dev not in {path.stat().st_dev for path in volumes}:
+    if not is_dir(directory) or directory.stat().st_dev not in {path.stat().st_dev for path in volumes}:
         return []
     volume = read_volume(directory)
     sizes = sorted(map(_measure, streams(directory)), key=lambda stream: -stream.size_bytes)

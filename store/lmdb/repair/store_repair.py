@@ -18,6 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from stan_common.file_checks import exists
 from store.constants import BLOCK_MAX_BYTES
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -85,7 +86,7 @@ def repair_store(
     Raises CorruptionError if the store cannot be repaired, or EncryptionKeyError, FormatVersionError or StoreError.
     """
     path = directory / DATA_FILE
-    if not path.exists() or not path.stat().st_size:
+    if not exists(path) or not path.stat().st_size:
         return None
 
     def opened(handle: "lmdb.Environment") -> Environment:

@@ -21,6 +21,7 @@ from typing import Final, TypeVar
 
 import lmdb
 
+from stan_common.file_checks import exists
 from store.errors import CorruptionError, ProcessIdInUseError, StoreError
 from store.files.ownership import Owner, keep_owner, only_as, owner_of
 from store.files.random_reads import RandomReads
@@ -161,7 +162,7 @@ def _open_shared(directory: Path, user: Owner | None) -> lmdb.Environment:
     """
     lock_file = directory / "lock.mdb"  # even a reader creates it
     rights = only_as(user)
-    if user is None and not lock_file.exists():
+    if user is None and not exists(lock_file):
         rights = keep_owner(owner_of(directory / DATA_FILE), [lock_file])
     try:
         with rights:

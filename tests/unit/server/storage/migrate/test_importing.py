@@ -41,6 +41,14 @@ def original(tmp_path):
 
 
 @pytest.mark.spec("O530")
+def test_channel_that_cannot_be_examined_is_not_left_out(original):
+    """Root can read everything, so an overlong name stands in for a volume that is inaccessible."""
+    (original.directory / "linked").symlink_to("x" * 300)
+    with pytest.raises((OSError, DataError), match="linked"):
+        examine(opened(original.directory, ReadOptions()), QUIET)
+
+
+@pytest.mark.spec("O530")
 def test_import_is_complete_and_leaves_the_source_unchanged(original, tmp_path):
     before = snapshot(original.directory)
     report = import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
