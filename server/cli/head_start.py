@@ -44,7 +44,8 @@ def open_ports(plan: Plan, environ: Mapping[str, str]) -> OpenPorts | None:
         with ExitStack() as on_failure:
             greeting = Greeting(plan.cluster_id, holds_publishes=plan.holds_publishes)
             if plan.http_port:
-                monitoring = on_failure.enter_context(binding.bind(plan.child.host, plan.http_port))
+                monitoring = binding.bind(plan.child.host, plan.http_port)
+                on_failure.callback(monitoring.close)
             if plan.external:
                 lobby: EarlyConnection | None = greeting.confirm(*plan.external, EXTERNAL_TIMEOUT_S)
             else:

@@ -80,7 +80,7 @@ class Greeting:
         with ExitStack() as on_failure:
             # The host is passed as bytes, because a str would load the IDNA codec.
             connection = socket.create_connection((host.encode(), port), timeout_s)  # type: ignore[arg-type]
-            on_failure.enter_context(connection)
+            on_failure.callback(connection.close)  # in Python 3.15, `enter_context` imports the slow `inspect`
             connection.sendall(self._pipelined)
             on_failure.pop_all()
         return connection
@@ -88,7 +88,8 @@ class Greeting:
     def confirm(self, host: str, port: int, timeout_s: float) -> EarlyConnection:
         """Connect, subscribe, and block until NATS has confirmed the subscriptions. Raises OSError."""
         with ExitStack() as on_failure:
-            connection = on_failure.enter_context(self.send(host, port, timeout_s))
+            connection = self.send(host, port, timeout_s)
+            on_failure.callback(connection.close)
             received = b""
             while b"\r\nPONG\r\n" not in received:
                 # At the limit, this reads nothing, which ends the attempt.

@@ -55,7 +55,8 @@ def _bind_socket(
 ) -> socket.socket:
     try:
         with ExitStack() as on_failure:
-            bound = on_failure.enter_context(socket.socket(family))
+            bound = socket.socket(family)
+            on_failure.callback(bound.close)  # in Python 3.15, `enter_context` imports the slow `inspect`
             if os.name == "posix":  # on Windows the option would allow two servers on one port
                 bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if family == socket.AF_INET6:
