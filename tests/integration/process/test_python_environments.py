@@ -16,11 +16,10 @@ import pytest
 from tests.support.clients.builds import BUILD_TIMEOUT_S, NATS_LIBRARY, STAN_CLIENT
 from tests.support.monitoring.pages import page
 from tests.support.security_policy import OLDER_PACKAGES, commands
-from tests.support.servers.installations import installed_environment
+from tests.support.servers.installations import SYSTEM_PYTHON, has_system_python, installed_environment
 from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 SERVER, CLIENT = "nats-streaming-server", "stan-client"
-SYSTEM_PYTHON = "/usr/bin/python3"
 
 PUBLISH = """
 import asyncio, sys, stan
@@ -84,11 +83,6 @@ def wheels(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def environment(tmp_path: Path, wheels: Path) -> Environment:
     return Environment(tmp_path / "venv", wheels)
-
-
-def has_system_python() -> bool:
-    program = "import ensurepip, sys; sys.exit(sys.version_info < (3, 11))"
-    return Path(SYSTEM_PYTHON).exists() and subprocess.call([SYSTEM_PYTHON, "-c", program]) == 0
 
 
 @pytest.mark.skipif(not has_system_python(), reason="the system has no Python 3.11 with python3-venv")

@@ -18,6 +18,7 @@ from typing import Final, Self
 
 from tests.support.cluster.commands import NAME_PREFIX, TIMEOUT_S, CommandError, is_alive, maker_of, run
 from tests.support.network.ports import HOST, free_port
+from tests.support.servers.pidfd import pidfd_open
 
 NAMESPACE_DIRECTORY: Final = Path("/run/netns")
 """The directory in which `ip netns` keeps its names."""
@@ -172,9 +173,9 @@ def remove_namespace(name: str) -> None:
 def _kill(pid: int) -> None:
     """Kill a process, which need not be a child, with SIGKILL, and wait until it has exited."""
     with suppress(ProcessLookupError):
-        descriptor = os.pidfd_open(pid)
+        descriptor = pidfd_open(pid)
         try:
-            signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+            os.kill(pid, signal.SIGKILL)
             select.select([descriptor], [], [], TIMEOUT_S)
         finally:
             os.close(descriptor)

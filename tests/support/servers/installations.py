@@ -8,10 +8,16 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 TIMEOUT_S = 900
+SYSTEM_PYTHON = "/usr/bin/python3"
 
 
 class InstallationError(Exception):
     """A step of the installation failed. The message has its command and output."""
+
+
+def has_system_python() -> bool:
+    program = "import ensurepip, sys; sys.exit(sys.version_info < (3, 11))"
+    return Path(SYSTEM_PYTHON).exists() and subprocess.call([SYSTEM_PYTHON, "-c", program]) == 0
 
 
 def install(directory: Path, commit: str | None = None, *, checkout: Path = REPOSITORY, python: str = "") -> Path:

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.support.servers.pidfd import pidfd_open
 from tests.support.servers.server_process import INTERPRETER, READY_TEXT
 from tests.support.servers.warm_python import READ_AT_START, ROOT, WarmProcess, run
 
@@ -60,7 +61,7 @@ def test_forked_process_exits_when_the_test_process_is_killed() -> None:
         [sys.executable, "-c", ENDED_ALONE], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as tests:
         assert tests.stdout is not None
-        server = os.pidfd_open(int(tests.stdout.readline()))
+        server = pidfd_open(int(tests.stdout.readline()))
         try:
             tests.kill()
             assert select.select([server], [], [], TIMEOUT_S)[0]
