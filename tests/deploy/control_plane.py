@@ -4,6 +4,7 @@ import json
 import os
 import ssl
 import subprocess
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -79,8 +80,12 @@ class ControlPlane:
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/merge-patch+json"}
         body, method = (json.dumps(patch).encode(), "PATCH") if patch else (None, "GET")
         request = urllib.request.Request(self._url + path, body, headers, method=method)
-        with urllib.request.urlopen(request, context=self._tls, timeout=TIMEOUT_S) as response:
-            return json.load(response)
+        try:
+            with urllib.request.urlopen(request, context=self._tls, timeout=TIMEOUT_S) as response:
+                return json.load(response)
+        except urllib.error.HTTPError as error:
+            error.close()  # it holds the response
+            raise
 
     def run(self, command: str, *, status: int = 0) -> str:
         """Run a shell command from the checkout, check its exit status, and return its output."""
