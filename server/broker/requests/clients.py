@@ -11,7 +11,7 @@ connect request can arrive after its connection was registered, or even closed. 
 import logging
 from collections.abc import Iterator
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
@@ -54,6 +54,13 @@ its client ID (O792). It gives a new connection's heartbeat subscription time to
 
 SERVER_PROTOCOL: Final = 1
 """The protocol version that every ConnectResponse reports (B21)."""
+
+
+class _Reading(NamedTuple):
+    """When and how a cluster group has read a connect request."""
+
+    monotonic_ns: int
+    is_replayed: bool
 
 
 class MissedConnectSource(Protocol):
@@ -157,10 +164,9 @@ class Clients:
             return
 
         self.connecting[client_id] = reply
-        # A cluster group keeps the time of the first reading, to tell if a connection is newer than a restore (O786).
-        read_ns = self.shell.monotonic_ns() if self._is_grouped and not is_replayed else None
+        reading = _Reading(self.shell.monotonic_ns(), is_replayed) if self._is_grouped else None
         if client is None:
-            self._register(request, reply, read_ns)
+            self._register(request, reply, reading)
             return
 
         self._probing[client_id] = reply
@@ -169,7 +175,7 @@ class Clients:
             client.heartbeat_inbox,
             b"",
             DUPLICATE_PROBE_S,
-            lambda answer: self._probed(client, request, reply, read_ns, is_answered=answer is not None),
+            lambda answer: self._probed(client, request, reply, reading, is_answered=answer is not None),
         )
 
     def note_subscribe(self, client_id: str, inbox: str) -> None:
@@ -229,6 +235,7 @@ class Clients:
         client_id = client.client_id
         assert client_id not in self.connecting
         self.connecting[client_id] = b""  # there is no request to reply to
+        began_ns = self.shell.monotonic_ns()
         if client.conn_id and (may_predate_restore or unproven_mark(client_id) in self.marks):
             self.marks.add(doubtful_mark(client.conn_id))
 
@@ -236,7 +243,7 @@ class Clients:
             del self.connecting[client_id]
             if not isinstance(result, Refusal) and self.unapplied.client(client_id) is not None:
                 self.unapplied.unconfirmed.add(client_id)
-                self.note_heard(client_id)
+                self.note_heard(client_id, heard_ns=began_ns)
                 self.heartbeat_sender.start(client_id)
                 if self.early_requests is not None:
                     self.early_requests.registered(client_id, client.conn_id)
@@ -395,7 +402,7 @@ class Clients:
         self._probing.clear()
 
     def _probed(
-        self, old: Client, request: ConnectRequest, reply: bytes, read_ns: int | None, *, is_answered: bool
+        self, old: Client, request: ConnectRequest, reply: bytes, reading: _Reading | None, *, is_answered: bool
     ) -> None:
         """Refuse the connect if the current owner of the client ID replied, and otherwise replace that client (B50)."""
         del self._probing[old.client_id]
@@ -413,14 +420,14 @@ class Clients:
 
         if self.unapplied.client(old.client_id) is old:
             self.disconnects.begin(old.client_id, lambda _result: None)
-        self._register(request, reply, read_ns, "Replaced old client")
+        self._register(request, reply, reading, "Replaced old client")
 
     def _register(
-        self, request: ConnectRequest, reply: bytes, read_ns: int | None, log_text: str = "Connected"
+        self, request: ConnectRequest, reply: bytes, reading: _Reading | None, log_text: str = "Connected"
     ) -> None:
         """Propose the registration of a client. `log_text` describes the event in the debug log.
 
-        `read_ns` is the monotonic time at which the request arrived. It is None if replayed, or without cluster groups.
+        `reading` is None without cluster groups.
         """
         assert request.clientID in self.connecting
         assert request.clientID not in self._probing
@@ -437,12 +444,12 @@ class Clients:
             if self._was_closed(request):  # recorded while it waited for the close
                 del self.connecting[request.clientID]
             else:
-                self.batches.add(operation, lambda result: self._registered(request, reply, result, read_ns, log_text))
+                self.batches.add(operation, lambda result: self._registered(request, reply, result, reading, log_text))
 
         self.disconnects.connect_after_close(request.clientID, propose)
 
     def _registered(
-        self, request: ConnectRequest, reply: bytes, result: Result, read_ns: int | None, log_text: str
+        self, request: ConnectRequest, reply: bytes, result: Result, reading: _Reading | None, log_text: str
     ) -> None:
         """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
         self.connecting.pop(request.clientID, None)
@@ -458,18 +465,19 @@ class Clients:
 
         if self.unapplied.client(request.clientID) is not None:  # otherwise it is already closing or closed
             self.heartbeat_sender.start(request.clientID)
-            if read_ns is not None:
-                self.unapplied.accepted_ns[request.clientID] = read_ns
+            if reading is not None and not reading.is_replayed:
+                # The time of the first reading tells if a connection is newer than a restore (O786).
+                self.unapplied.accepted_ns[request.clientID] = reading.monotonic_ns
 
         logger.debug("[Client:%s] %s (Inbox=%s)", request.clientID, log_text, request.heartbeatInbox)
-        self._accept(request, reply)
+        self._accept(request, reply, heard_ns=reading.monotonic_ns if reading else None)
         if self.early_requests is not None:
             self.early_requests.registered(request.clientID, request.connID)
 
-    def _accept(self, request: ConnectRequest, reply: bytes) -> None:
+    def _accept(self, request: ConnectRequest, reply: bytes, heard_ns: int | None = None) -> None:
         """Reply to a successful connect request with the subjects for the client's further requests."""
         self._note_answered(request.clientID, reply)
-        self.note_heard(request.clientID)
+        self.note_heard(request.clientID, heard_ns=heard_ns)
         if self._is_grouped:
             self.marks.discard(doubtful_mark(request.connID))
 
@@ -488,13 +496,15 @@ class Clients:
             response.pingMaxOut = request.pingMaxOut
         self.output.send(reply, response.SerializeToString())
 
-    def note_heard(self, client_id: str, *, is_assumed: bool = False) -> None:
+    def note_heard(self, client_id: str, *, is_assumed: bool = False, heard_ns: int | None = None) -> None:
         """Record that the client is alive, so that its next subscribe requests need not wait for a heartbeat.
 
+        `heard_ns` is when it was heard, if not now. A registration passes the time at which it began: while its log
+        entry is committed, the client can give up and connect again, through another cluster group (O793).
         With `is_assumed`, it has not answered, so a cluster group also records that it may have reconnected (O786).
         """
         if self.early_requests is not None and self.unapplied.client(client_id) is not None:
-            self.unapplied.heard_ns[client_id] = self.shell.monotonic_ns()
+            self.unapplied.heard_ns[client_id] = self.shell.monotonic_ns() if heard_ns is None else heard_ns
             if self._is_grouped:
                 if is_assumed:
                     self.marks.add(unproven_mark(client_id))
