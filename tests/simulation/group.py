@@ -177,6 +177,15 @@ class Group:
         current = [one for one in running if one.log[-1][1] >= leader.log[0][1] and not one.store.state.is_incomplete]
         return len(current) <= len(self.hosts) // 2 < len(running)
 
+    def has_a_successor_that_needs_a_catch_up(self) -> bool:
+        """Return whether the successor in a handover lacks entries that the other nodes have already trimmed."""
+        running = self.running()
+        return any(
+            all(successor.log[-1][1] < other.log[0][1] for other in running if other is not successor)
+            for successor in running
+            if successor.is_successor and len(running) > 1
+        )
+
     def is_converged(self) -> bool:
         """Return whether the leader serves clients, and every node has durably applied every entry."""
         if not self.is_whole() or not self.leader().serves_clients:

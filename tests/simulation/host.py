@@ -288,6 +288,12 @@ class Process(Server):
         self.is_stopping = True
         self.shutdown.request(0)
 
+    @property
+    def is_successor(self) -> bool:
+        """Whether this node holds the clients' requests for a handover."""
+        handover = self._role._handover
+        return handover is not None and handover._held is not None
+
     def give_way(self, node_id: str = "") -> None:
         """Transfer leadership at an operator's request, and keep running as a follower."""
         self.loop.call_soon(self._role.step_down.request, node_id, lambda error: self.note(f"gave way: {error}"))

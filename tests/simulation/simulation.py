@@ -100,7 +100,7 @@ class Simulation:
         self.leader_changes: list[int] = []
         """The times at which a node began to lead, or a cluster group adopted a channel."""
         self.paused_at = 0.0
-        """The last time at which a planned change had no quorum, because the trailing log was too short (B467)."""
+        """The last time at which a planned change waited for a node, because the trailing log was too short (B467)."""
         self._disturbed: list[tuple[int, int]] = []
         self._stored_ranges: list[tuple[int, range]] = []
         """The sequences that the channel `limited` held at each sample."""
@@ -169,7 +169,9 @@ class Simulation:
 
         A stalled load on the leader is a disturbance too.
         """
-        if self.profile.may_pause and group.needs_a_catch_up_for_a_quorum():
+        if self.profile.may_pause and (
+            group.needs_a_catch_up_for_a_quorum() or group.has_a_successor_that_needs_a_catch_up()
+        ):
             self.paused_at = self.time.now
             self.disturb(self.time.now - LOOK_S, self.time.now + LOOK_S)
         leader = group.leader()
