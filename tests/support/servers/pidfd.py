@@ -4,7 +4,7 @@ import ctypes
 import os
 
 SYS_PIDFD_OPEN = 434
-"""The same on every architecture."""
+"""The number of the system call, which x86-64 and ARM64 share."""
 
 
 def pidfd_open(pid: int) -> int:

@@ -42,7 +42,7 @@ def original(tmp_path):
 
 @pytest.mark.spec("O530")
 def test_channel_that_cannot_be_examined_is_not_left_out(original):
-    """Root can read everything, so an overlong name stands in for a volume that is inaccessible."""
+    """Root can read everything, so the test provokes the error with a name that is too long."""
     (original.directory / "linked").symlink_to("x" * 300)
     with pytest.raises((OSError, DataError), match="linked"):
         examine(opened(original.directory, ReadOptions()), QUIET)
