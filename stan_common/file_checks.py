@@ -54,13 +54,23 @@ def _names_in(directory: Path) -> list[str]:
         raise
 
 
+def _matches(directory: Path, pattern: str) -> list[str]:
+    if any(wildcard in pattern for wildcard in "*?["):
+        return fnmatch.filter(_names_in(directory), pattern)
+    # A literal name needs no listing, so it is also found in a directory that the user may only enter.
+    with suppress(PermissionError):
+        if exists(directory / pattern):
+            return [pattern]
+    return []
+
+
 def glob(directory: Path, pattern: str) -> Iterator[Path]:
     """Yield the paths in `directory` that match a relative pattern without `**`.
 
     Like `Path.glob`, it omits the contents of directories that the user may not list, such as lost+found.
     """
     first, _, rest = pattern.partition("/")
-    for name in fnmatch.filter(_names_in(directory), first):
+    for name in _matches(directory, first):
         if rest:
             yield from glob(directory / name, rest)
         else:

@@ -34,6 +34,21 @@ def test_glob_agrees_with_pathlib_if_there_is_no_error(tree, pattern):
     assert sorted(glob(tree, pattern)) == sorted(tree.glob(pattern))
 
 
+def test_literal_names_are_found_in_a_directory_that_cannot_be_listed(tree, monkeypatch):
+    def list_names(directory):
+        if directory == tree:
+            raise PermissionError
+        return [path.name for path in os.scandir(directory)]
+
+    monkeypatch.setattr(os, "listdir", list_names)
+    assert list(glob(tree, "a/*.idx")) == [tree / "a/1.idx"]
+    assert list(glob(tree, "*/1.idx")) == []
+
+
+def test_literal_name_of_a_dangling_link_does_not_match(tree):
+    assert list(glob(tree, "dangling")) == []
+
+
 def test_descendants_do_not_follow_links(tree):
     names = sorted(path.relative_to(tree).as_posix() for path in descendants(tree))
     assert names == [".hidden", "a", "a/1.idx", "a/b", "a/b/2.idx", "dangling", "file", "link", "loop"]

@@ -367,6 +367,23 @@ def test_encrypt_refuses_to_omit_streams_in_another_directory(stream_block):
     assert block.read_bytes() != b"payload"
 
 
+@pytest.mark.spec("O1257")
+@pytest.mark.parametrize("method", ["stat", "iterdir"])
+def test_encrypt_refuses_to_omit_a_stream_directory_that_it_may_not_read(single, monkeypatch, method):
+    Path("streams/jetstream").mkdir(parents=True)
+    record_location(Path("data"), Path("streams"))
+    permitted = getattr(Path, method)
+
+    def denied_in_streams(path, **options):
+        if path.parent.name == "streams":
+            raise PermissionError
+        return permitted(path, **options)
+
+    monkeypatch.setattr(Path, method, denied_in_streams)
+    done = admin("encrypt --encryption_key k --dir data")
+    assert (done.status, "pass --store-dir" in done.err) == (1, True)
+
+
 @pytest.mark.spec("O1081")
 def test_store_and_journal_may_be_linked_to_the_same_volume(single, tmp_path):
     Path("disk").mkdir()
