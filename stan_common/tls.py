@@ -124,18 +124,28 @@ def _without_blank_lines(path: str) -> Iterator[str]:
     Python loads a key only from a file, and a copy of a key must not reach a disk.
     """
     if sys.platform == "linux":
-        import ctypes  # noqa: PLC0415  the image's health check uses this module, and must stay small
-
-        # A Python that was built with old system headers, such as conda-forge's, lacks `os.memfd_create`.
-        descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
-        if descriptor < 0:
-            raise OSError(ctypes.get_errno(), "memfd_create failed")
-        with os.fdopen(descriptor, "wb") as copy:
+        with os.fdopen(_memory_file(), "wb") as copy:
             copy.write(re.sub(rb"\n\s*\n", b"\n", Path(path).read_bytes()))
             copy.flush()
             yield f"/proc/self/fd/{copy.fileno()}"
     else:
         yield path
+
+
+def _memory_file() -> int:
+    """Return the descriptor of a new file in memory.
+
+    Some builds of Python lack `ctypes`. Others, such as conda-forge's, lack `os.memfd_create`.
+    """
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("pem")
+
+    import ctypes  # noqa: PLC0415  the image's health check uses this module, and must stay small
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "memfd_create failed")
+    return descriptor
 
 
 def _load_at_any_level(context: ssl.SSLContext, cert: str, key: str, password: Callable[[], str] | str) -> None:

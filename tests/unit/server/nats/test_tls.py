@@ -1,7 +1,9 @@
 """TLS to NATS, with in-memory handshakes. tests/integration/nats/test_security.py uses real NATS servers."""
 
 import datetime as dt
+import os
 import ssl
+import sys
 from pathlib import Path
 
 import pytest
@@ -371,7 +373,12 @@ def test_ca_files_may_be_joined_without_a_newline(pki: Pki, tmp_path: Path, capl
 
 @pytest.mark.linux
 @pytest.mark.spec("O1088")
-def test_certificate_and_key_may_have_blank_lines(pki: Pki, tmp_path: Path) -> None:
+@pytest.mark.parametrize("lacks", ["ctypes", "memfd_create"])
+def test_certificate_and_key_may_have_blank_lines(pki: Pki, tmp_path: Path, lacks: str, monkeypatch) -> None:
+    if lacks == "memfd_create":
+        monkeypatch.delattr(os, "memfd_create", raising=False)
+    elif hasattr(os, "memfd_create"):  # no known build of Python lacks both
+        monkeypatch.setitem(sys.modules, "ctypes", None)
     cert, key = (with_blank_lines(path, tmp_path) for path in pki.client)
     context = TlsFiles(ClientTls(ca=pki.ca, cert=cert, key=key)).context()
     assert shake(context, serving(pki.server, client_ca=pki.ca), NAME)
