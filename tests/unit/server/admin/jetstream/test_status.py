@@ -31,6 +31,7 @@ EU, US = (ServerInfo(name=n, group=n, is_partitioned=True, known_groups=[], has_
         ({"mirror": ["a"]}, {"mirror": ["*"]}, [], ""),
         ({"mirror": ["*"]}, {"source": ["a=A"]}, [SOURCE], ""),
         ({"mirror": ["a"]}, {"source": ["a=A"]}, [SOURCE], '"us", which copies it from stream "A"'),
+        ({"mirror": ["a"]}, {"mirror": ["a"]}, [SOURCE.model_copy(update={"phase": "source"})], ""),
         ({"mirror": ["*"]}, {"mirror": ["b"]}, [], '"us", which does not mirror it'),
     ],
 )
