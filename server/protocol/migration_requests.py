@@ -37,6 +37,8 @@ class MigratingDurable(Reply):
     """The number of messages that a moved durable's consumer has not acknowledged, or None if that is unknown."""
     dropped: int = 0
     """A lower bound on the messages that the stream has removed before their delivery."""
+    uncopied: int = 0
+    """A lower bound on the messages that the channel has received since the move, and that the stream lacks."""
     problem_kind: str = ""
     problem: str = ""
     """What is wrong with a moved durable's consumer. It is "" only if a check has just found nothing."""

@@ -13,6 +13,7 @@ from server.broker.channels import CONSUMER_UNCHECKED, ConsumerProblem
 from server.extensions.jetstream.consumer_plans import Consumers, DurableIdentity, is_finished
 from server.extensions.jetstream.moved_consumers import MovedConsumers
 from server.extensions.jetstream.reports import CHECK_TIMEOUT_S, CHECKING_MAX
+from server.extensions.jetstream.safe_copies import lasting_surplus
 from server.extensions.migration_listing import Item, reply, select, set_problem
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.migration_requests import MigratingDurable, MigrationPage, ReadMigration
@@ -114,6 +115,9 @@ class ConsumerReport:
                 set_problem(durable, self._moved.problem(durable.id))
                 durable.consumer_lag = self._moved.lag(durable.id)
                 durable.dropped = self._moved.dropped(durable.id)
+                channel = state.channels_by_id[record.channel_id]
+                if channel.name in self._port.feeds:
+                    durable.uncopied = lasting_surplus(channel, record.moved)
 
 
 def _origins_of(consumers: Consumers) -> dict[DurableIdentity, str]:

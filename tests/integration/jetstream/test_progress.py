@@ -134,3 +134,41 @@ def test_a_work_queue_moves_by_the_suggested_commands(tmp_path):
         follow({"next": warning.split("`")[1]})
         follow(progress(app)[1]["orders"])
         assert progress(app, "--accept-loss")[0] == 0
+
+
+@pytest.mark.spec("O1351")
+def test_a_message_that_only_the_channel_has_prevents_the_end(tmp_path):
+    options = configure(tmp_path / "stan.conf", ["orders"], jetstream="refuse_publishes: false")
+    with jetstream_in(tmp_path) as nats:
+        app = Application(nats.url)
+        app.create("orders", "1")
+        with ServerProcess(nats_url=nats.url, options=options):
+            app.settled("orders", 1)
+            follow(asyncio.run(run_old_application(app, durable_name="billing"))["billing"])
+            assert progress(app)[0] == 0
+
+            assert app.publish("orders", "forgotten") == ""
+            status, rows = progress(app)
+            assert (status, rows["billing"]["state"]) == (1, "lost")
+            assert "at least 1 message that the stream lacks" in rows["billing"]["note"]
+            assert progress(app, "--accept-loss")[0] == 0
+
+            follow({"next": rows["billing"]["note"].split("`")[1]})
+            row = progress(app)[1]["billing"]
+            assert (row["state"], row["lag"]) == ("both", 2)
+
+
+@pytest.mark.spec("O1351")
+def test_a_recreated_stream_does_not_count_the_messages_before_the_move_as_lost(tmp_path):
+    with jetstream_in(tmp_path) as nats:
+        app = Application(nats.url)
+        app.create("orders", "1", "2", "3")
+        with ServerProcess(nats_url=nats.url, options=configure(tmp_path / "stan.conf", ["orders"])):
+            app.settled("orders", 3)
+            follow(asyncio.run(run_old_application(app, durable_name="billing"))["billing"])
+            app.api("STREAM.DELETE.orders")
+            app.create("orders", "4")
+            app.settled("orders", 1)
+            done = app.admin("jetstream", "move-durable", "orders", "billing", "--accept-loss", "--yes")
+            assert done.status == 0, done
+            assert progress(app)[1]["billing"]["state"] == "done"

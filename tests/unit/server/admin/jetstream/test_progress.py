@@ -80,6 +80,7 @@ def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
         (MOVED, ("done", 9, "")),
         (MOVED | {"problem_kind": "consumer_lost", "dropped": 4}, ("lost", 9, "")),
         (MOVED | {"dropped": 4}, ("lost", 9, "")),
+        (MOVED | {"uncopied": 1}, ("lost", 9, "")),
         (MOVED | {"problem_kind": "consumer_missing", "consumer_lag": None}, ("consumer missing", None, MOVE)),
         (MOVED | {"problem_kind": "consumer_unchecked"}, ("error", 9, "")),
         (MOVED | {"problem_kind": "consumer_skips"}, ("error", 9, MOVE)),
