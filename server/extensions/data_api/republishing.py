@@ -81,8 +81,8 @@ def handlers(port: BrokerPort) -> Handlers:
         channel = port.admin.channel(request.channel)
         _check_name(port, request.target)
         port.destinations.resolve(request.target, "", b"")
-        if port.refuses_publishes(request.target):
-            raise RequestError(_closed_target(request.target), field="target", value=request.target)
+        if refusal := _copy_refusal(port, request.target):
+            raise RequestError(refusal, field="target", value=request.target)
         first, last = max(request.first, port.first_unexpired(channel)), _last(channel, request.last)
         # The channel's average size can be far too high for a part of it, so such a copy is checked while it runs.
         is_whole = first == port.first_unexpired(channel) and channel.last_seq - last <= channel.count * NEWER_SHARE
@@ -91,8 +91,7 @@ def handlers(port: BrokerPort) -> Handlers:
         Republisher(port, running, channel, first, last, request.target, done).start()
 
     def check(request: CheckRepublish, done: Respond[str]) -> None:
-        is_closed = port.refuses_publishes(request.target)
-        done(_closed_target(request.target) if is_closed else _copy_shortage(port, request))
+        done(_copy_refusal(port, request.target) or _copy_shortage(port, request))
 
     def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:
         channel = port.admin.channel(request.channel)
@@ -141,12 +140,20 @@ def _last(channel: Channel, wanted: int | None) -> int:
     return channel.deliverable_seq if wanted is None else min(wanted, channel.deliverable_seq)
 
 
-def _closed_target(name: str) -> str:
-    return f"the publishers of channel {format_value(name)} have moved to JetStream: publish to its stream instead"
+def _copy_refusal(port: BrokerPort, name: str) -> str:
+    if not (refusal := port.write_refusal(name)):
+        return ""
+    moved = "durables" if refusal == responses.DURABLES_MOVED else "publishers"
+    return f"the {moved} of channel {format_value(name)} have moved to JetStream: publish to its stream instead"
 
 
 def _with_way_out(refusal: str, name: str) -> str:
-    """Add to the `refusal` of a replay to channel `name` how to proceed, if its publishers have moved."""
+    """Add to the `refusal` of a replay to channel `name` how to proceed, if its applications have moved."""
+    if responses.DURABLES_MOVED in refusal:
+        return (
+            f"{refusal}. To replay, return the durables of channel {format_value(name)} to their old applications "
+            "(`stan-admin jetstream move-durable --back`), replay, and move them again once those have caught up"
+        )
     if responses.PUBLISHERS_MOVED not in refusal:
         return refusal
     return (
@@ -174,10 +181,7 @@ def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish
 
 def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
     async def run() -> None:
-        if port.refuses_publishes(request.target):
-            refusal = responses.PUBLISHERS_MOVED
-        else:
-            refusal = await port.destinations.unreachable_reason(request.target)
+        refusal = port.write_refusal(request.target) or await port.destinations.unreachable_reason(request.target)
         done(_with_way_out(refusal, request.target))
 
     _check_name(port, request.target)
