@@ -1,8 +1,10 @@
 """Decides from JetStream's descriptions whether the consumer of a moved durable misses messages (O1298). Pure."""
 
+from collections.abc import Container
+
 from server.config.units import quote
 from server.extensions.jetstream.api import time_ns
-from server.extensions.jetstream.consumer_plans import FINISHED, STATE, metadata_of, next_of
+from server.extensions.jetstream.consumer_plans import FINISHED, STATE, Consumers, metadata_of, next_of
 from server.extensions.jetstream.stream_view import state_of
 from server.extensions.jetstream.streams import Info
 from store.entries.operations import MoveMark
@@ -70,10 +72,33 @@ def count_dropped(consumer: Info, previous: Info | None, stream: Info) -> int:
     return dropped + max(min(passed, removed_to - _position(previous)), 0)
 
 
+def has_backlog(consumer: Info) -> bool:
+    """Return whether a consumer has unacknowledged messages. If it has none, its ack floor may still be far behind."""
+    return bool(consumer["num_pending"] or consumer["num_ack_pending"])
+
+
+def first_needed(consumer: Info) -> int:
+    """Return a lower bound on the sequences that a consumer has yet to acknowledge.
+
+    The ack floor stays 0 until the first ack, even if the consumer has started at the stream's end.
+    """
+    return next_of(consumer) if consumer["num_ack_pending"] else _position(consumer) + 1
+
+
+def slowest_needed(consumers: Consumers, moved: Container[str], removed_to: int) -> Info | None:
+    """Return the durable consumer that needs the oldest message, or None if none has a backlog.
+
+    A consumer that has missed messages up to `removed_to` counts as abandoned, unless its name is in `moved`.
+    """
+    durables = (one for one in consumers.values() if one["config"].get("durable_name") and has_backlog(one))
+    needed = (one for one in durables if one["name"] in moved or _position(one) >= removed_to)
+    return min(needed, key=first_needed, default=None)
+
+
 def backlog_bytes(consumer: Info, stream: Info) -> int:
     """Estimate the size of a stream's messages from the first one that a consumer has not acknowledged."""
     state = stream["state"]
-    if not (consumer["num_pending"] or consumer["num_ack_pending"]):  # its ack floor may be far behind nevertheless
+    if not has_backlog(consumer):
         return 0
     count = min(state["last_seq"] + 1 - next_of(consumer), state["messages"])
     return int(count * state["bytes"] // max(state["messages"], 1))

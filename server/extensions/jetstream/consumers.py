@@ -10,7 +10,7 @@ differs. A *declarable* consumer therefore has the default policy, and gets its 
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -59,13 +59,18 @@ _DISTURBED: Final = (
 )
 
 
-async def list_consumers(jetstream: JetStream, stream: str) -> Consumers:
-    """Return all consumers of `stream`, by name. Raises JetStreamError."""
+async def list_consumers(jetstream: JetStream, stream: str, *, required: Container[str] | None = None) -> Consumers:
+    """Return all consumers of `stream`, by name. Raises JetStreamError.
+
+    If `required` is given, a consumer whose server is down is omitted, unless it has one of those names.
+    """
     consumers: Consumers = {}
     offset = 0
     while True:
         page = await jetstream.request(f"CONSUMER.LIST.{stream}", offset=offset)
         for name in page.get("missing", ()):  # its server is down, or it has just been deleted
+            if required is not None and name not in required:
+                continue
             try:
                 consumers[name] = await jetstream.request(f"CONSUMER.INFO.{stream}.{name}")
             except JetStreamError as error:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from server.extensions.jetstream.consumer_checks import count_dropped, skipping_setting
+from server.extensions.jetstream.consumer_checks import count_dropped, first_needed, skipping_setting, slowest_needed
 from store.entries.operations import MoveMark
 
 BEFORE, AFTER = "1970-01-01T00:00:01Z", "1970-01-01T00:00:03Z"
@@ -56,3 +56,28 @@ def test_settings_that_skip_messages(info: dict[str, Any], subject: str, text: s
 )
 def test_dropped_messages(previous: dict[str, Any] | None, info: dict[str, Any], first: int, dropped: int) -> None:
     assert count_dropped(info, previous, stream(first)) == dropped
+
+
+def with_backlog(name: str, *, delivered: int, floor: int, pending: int = 1, unacked: int = 0) -> dict[str, Any]:
+    positions = {"delivered": {"stream_seq": delivered}, "ack_floor": {"stream_seq": floor}}
+    counts = {"num_pending": pending, "num_ack_pending": unacked}
+    return {"name": name, "config": {"durable_name": name}} | positions | counts
+
+
+@pytest.mark.spec("O1514")
+@pytest.mark.parametrize(
+    ("info", "first"),
+    [
+        (with_backlog("other", delivered=20, floor=12, unacked=8), 13),
+        (with_backlog("other", delivered=20, floor=0), 21),  # it has started at the stream's end
+        (with_backlog("other", delivered=20, floor=0, pending=0), None),
+        (with_backlog("other", delivered=10, floor=10), 11),
+        (with_backlog("other", delivered=9, floor=9), None),
+        (with_backlog("moved", delivered=9, floor=9), 10),
+        (with_backlog("reader", delivered=20, floor=20) | {"config": {}}, None),
+    ],
+)
+def test_oldest_message_that_a_consumer_needs(info: dict[str, Any], first: int | None) -> None:
+    ahead = with_backlog("ahead", delivered=99, floor=99)
+    slowest = slowest_needed({"ahead": ahead, info["name"]: info}, {"moved"}, removed_to=10)
+    assert first_needed(slowest) == (first or 100)
