@@ -64,6 +64,10 @@ def _first_remembered(channel: Channel) -> int:
     return min([channel.last_seq, *(one.floor for one in positions.values())]) + 1
 
 
+def _began_ns(recording: Recording) -> int | None:
+    return next((one.at_ns for one in recording.events if isinstance(one, Opened | Received)), None)
+
+
 class Retention:
     """Checks each removal from the `JUDGED` channels, by following the logs of the cluster groups that own them."""
 
@@ -170,25 +174,35 @@ class Retention:
         too (B477).
         """
         world, name = self._world, recording.channel
-        at_ns = next((one.at_ns for one in recording.events if isinstance(one, Opened | Received)), None)
-        if at_ns is None:
+        if (at_ns := _began_ns(recording)) is None:
             return seq
 
         purged_to = max((first for requested_ns, first in world.jobs.purges[name] if requested_ns <= at_ns), default=0)
         while seq < purged_to and seq not in recording.seen:
             seq += 1
+        while self._was_hidden(recording, seq, at_ns):
+            seq += 1
+        return seq
+
+    def hidden_from(self, recording: Recording) -> set[int]:
+        """Return the jobs before the subscriber's first message that only a position kept when it began (B477)."""
+        if (at_ns := _began_ns(recording)) is None:
+            return set()
+        end = min(recording.seen, default=recording.first_kept)
+        return {seq for seq in range(1, end) if self._was_hidden(recording, seq, at_ns)}
+
+    def _was_hidden(self, recording: Recording, seq: int, at_ns: int) -> bool:
+        world, name = self._world, recording.channel
         if recording.kind is Kind.PLAIN or not self._profile.remove_acked:
-            return seq
-        while (
+            return False
+        return (
             seq in self._remembered[name]
             and seq not in recording.seen
             and at_ns >= self._timestamps[name, seq] + self._profile.min_age_s * 10**9
             and not world.jobs.unfinished_by(
                 seq, world.history.publishes[self._unique_ids[name, seq]], at_ns, counts_later=False
             )
-        ):
-            seq += 1
-        return seq
+        )
 
     def check_refused(self, stored: list[MsgProto]) -> None:
         """Check that no refused publish was stored (B474)."""

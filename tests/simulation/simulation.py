@@ -395,6 +395,8 @@ class Simulation:
             removed = [one for one in appended if one.subject == name and one.sequence < first]
             self._check_limits(name, removed, kept := self._read(name))
             read[name] = [(one.sequence, unique_id(one.data)) for one in (*removed, *kept)]
+        for recording in self.history.recordings:
+            recording.hidden = self.retention.hidden_from(recording)
         conditions = Conditions(
             calm=Calm.except_for(self._disturbed, before_ns=SLACK_NS, after_ns=SLACK_NS),
             holds_back=True,

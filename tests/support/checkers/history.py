@@ -171,6 +171,8 @@ class Recording:
     """The time of each dead letter that followed a single attempt, by its original sequence."""
     first_kept: int = 1
     """Limits or an operator have removed the messages below this sequence, possibly before they were delivered."""
+    hidden: set[int] = field(default_factory=set)
+    """The sequences below `first_kept` that the subscriber started after, although they were still stored (B477)."""
     is_abandoned: bool = False
     """Whether the subscriber left for good before the end of the run, so that it need not receive everything."""
 
@@ -408,6 +410,8 @@ class _Reference:
         recording, slack_ns = self._recording, self._slack_ns
         ahead: list[int] = []  # the earlier messages that may have been sent
         for seq in range(recording.start_sequence, recording.first_kept):
+            if seq in recording.hidden:
+                continue
             times = [] if seq in recording.seen else [at_ns for at_ns, stored in self._stored if seq in stored]
             for at_ns in (one for one in times if one + slack_ns <= times[-1] and self._is_listening(one)):
                 held = sum(self._surely_acked_ns.get(one, at_ns + 1) > at_ns for one in ahead)

@@ -229,6 +229,8 @@ def test_history_checker_reports_a_message_that_limits_removed_while_a_subscribe
     assert broken(*start, max_in_flight=1, **removed) == []
     assert broken(*start, Leaving(3500 * MS, "m"), **removed) == []
     assert broken(*start, calm=NEVER_CALM, **removed) == []
+    assert broken(opened(0), hidden={1, 2}, **removed) == []
+    assert broken(opened(0), hidden={1}, **removed) == ["B465"]
 
 
 def test_checker_enforces_a_replicated_nak_delay_despite_faults_and_departing_subscribers() -> None:
