@@ -11,7 +11,7 @@ from tests.support.clocks.moved_loop import NS
 
 from .model import DUPLICATE_WINDOW_NS, Packet
 from .scenarios import scenario
-from .world import SOURCE, World
+from .world import MIRROR, SOURCE, World
 
 
 def _before(world: World, header: str, action: Callable[[], object]) -> None:
@@ -229,3 +229,18 @@ def lost_tail_between_an_append_and_a_new_mirror(world: World) -> None:
     world.site.crash(10)
     world.site.start()
     world.publish(1)
+
+
+@scenario()
+def lost_mirrored_tail_between_a_source_and_a_new_mirror(world: World) -> None:
+    """An application reuses a lost sequence, so the mirror takes a new offset. It must still report the loss."""
+    world.publish(5)
+    world.reverse()
+    world.publish_to_stream(1)
+    world.catch_up()
+    world.site.crash(4)
+    world.restart(MIRROR)
+    world.site.start()
+    world.publish_to_stream(1)
+    row = world.status()
+    assert row.unmirrored == ((3, 6),), row
