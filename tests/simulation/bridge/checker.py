@@ -308,6 +308,8 @@ class Checker:
         consumer, messages = self.stream.consumers[name], [one for one in self.stream.messages if one.packet.data]
         offered = {one.packet.data for one in messages if one.seq > consumer.passed or one.seq in consumer.unacked}
         due = {one.data for one in self.timeline.messages if one.time >= time} | {one.data for one in unacked}
+        # The durable would also get what a source has yet to copy.
+        due |= {one.packet.data for one in self._published(math.inf)} - {one.data for one in self.timeline.messages}
         if not may_repeat:
             _forbid("consumer", "the consumer gets messages that its durable would not", sorted(offered - due))
         due &= {one.data for one in self.timeline.held()} & {one.packet.data for one in messages}
