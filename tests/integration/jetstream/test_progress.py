@@ -9,6 +9,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in
+from tests.support.clients.publisher_moves import block, mirror, move, refusal
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import fetch
@@ -172,3 +173,20 @@ def test_a_recreated_stream_does_not_count_the_messages_before_the_move_as_lost(
             done = app.admin("jetstream", "move-durable", "orders", "billing", "--accept-loss", "--yes")
             assert done.status == 0, done
             assert progress(app)[1]["billing"]["state"] == "done"
+
+
+@pytest.mark.spec("O1302")
+def test_a_loss_from_a_change_of_direction_can_be_accepted(tmp_path):
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["orders"]')
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options):
+        app = Application(nats.url)
+        app.create("orders", max_msg_size=300)
+        mirror(app, "orders")
+        follow(asyncio.run(run_old_application(app, durable_name="billing"))["billing"])
+        block(app, "orders", "too large" * 50)
+        assert "with a loss" in refusal(app, "orders")
+        move(app, "orders", "--back")
+        assert app.settled("orders", 3)["unmirrored"] == [[3, 3]]
+
+        accept = ("jetstream", "move-durable", "orders", "billing", "--accept-loss", "--yes", "--json")
+        assert [json.loads(app.admin(*accept).out).get("given_up", 0) for _ in range(2)] == [1, 0]
