@@ -138,7 +138,7 @@ def _memory_file() -> int:
     Some builds of Python lack `ctypes`. Others, such as conda-forge's, lack `os.memfd_create`.
     """
     if hasattr(os, "memfd_create"):
-        return os.memfd_create("pem")
+        return int(os.memfd_create("pem"))  # mypy knows its type only on Linux
 
     import ctypes  # noqa: PLC0415  the image's health check uses this module, and must stay small
 
