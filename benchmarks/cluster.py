@@ -90,7 +90,7 @@ def durable_index(directory: Path) -> int:
             with handle.begin(db=meta) as transaction:
                 record = transaction.get(layout.APPLIED_KEY)
         return 0 if record is None else records.decode_applied(records.unseal(layout.APPLIED_KEY, record, "store"))[0]
-    except (lmdb.Error, OSError, CorruptionError):
+    except lmdb.Error, OSError, CorruptionError:
         return 0
 
 

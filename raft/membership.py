@@ -51,7 +51,7 @@ class Configuration:
     """The latest leaderships of the log. A configuration from before 0.7.0 has none."""
 
     @classmethod
-    def of(cls, genesis: bytes, members: Iterable[Member], history: History = ()) -> "Configuration":
+    def of(cls, genesis: bytes, members: Iterable[Member], history: History = ()) -> Configuration:
         """Create a configuration from `members`, given in any order. Their node IDs must be unique."""
         ordered = tuple(sorted(members))
         assert len({member.node_id for member in ordered}) == len(ordered), ordered
@@ -69,12 +69,12 @@ class Configuration:
     def find(self, node_id: str) -> Member | None:
         return next((member for member in self.members if member.node_id == node_id), None)
 
-    def with_member(self, member: Member) -> "Configuration":
+    def with_member(self, member: Member) -> Configuration:
         """Return a copy that includes `member`, in place of any existing member with the same node ID."""
         others = [other for other in self.members if other.node_id != member.node_id]
         return Configuration.of(self.genesis, [*others, member], self.history)
 
-    def without(self, node_id: str) -> "Configuration":
+    def without(self, node_id: str) -> Configuration:
         others = [member for member in self.members if member.node_id != node_id]
         return Configuration.of(self.genesis, others, self.history)
 

@@ -69,5 +69,5 @@ def local_to_unix_times(reading_s: int) -> list[int]:
             for candidate in candidates
             if datetime.fromtimestamp(candidate, UTC).astimezone().replace(tzinfo=None) == reading
         ]
-    except (ValueError, OverflowError, OSError):  # outside the range of `datetime`
+    except ValueError, OverflowError, OSError:  # outside the range of `datetime`
         return []

@@ -77,7 +77,7 @@ class OpenJournal:
     """The result of opening a journal: the recovered log, and the open files to be passed to the writer."""
 
     log: Log
-    files: "JournalFiles"
+    files: JournalFiles
     identity: JournalIdentity
     is_new: bool
     torn_bytes: int

@@ -51,7 +51,7 @@ def find_extent(directory: Path) -> tuple[Extent, bool]:
     """Return the journal's own extent, and whether the directory has files from before a restore."""
     try:
         paired = read_paired_extent(directory)
-    except (CorruptionError, VersionError, FileNotFoundError):  # a salvage needs no identity file
+    except CorruptionError, VersionError, FileNotFoundError:  # a salvage needs no identity file
         return read_extent(directory), False
 
     # An unpaired extent file was written without the identity file, so a difference does not indicate a restore.

@@ -191,7 +191,7 @@ class FileWriter:
         self._post(done, group)
         self._files.recycle()
 
-    def _next_job(self) -> "_Job | None":
+    def _next_job(self) -> _Job | None:
         """Wait for the next job and return it, preallocating journal files while the queue is empty."""
         while self._files.can_prepare:
             try:

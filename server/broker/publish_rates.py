@@ -71,7 +71,7 @@ class PublishMeter:
         size = self.previous_size + self.tally.size
         return count / seconds, size / seconds
 
-    def merge(self, other: "PublishMeter") -> None:
+    def merge(self, other: PublishMeter) -> None:
         """Add the rate of `other` to this meter's. The totals of a merged meter are not reported."""
         self.tally.count += other.tally.count
         self.tally.size += other.tally.size

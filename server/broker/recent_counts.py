@@ -107,7 +107,7 @@ class ConsumerNames(NamedTuple):
     queue_group: str = ""
 
     @classmethod
-    def of(cls, channel: str, record: Subscription | QueueGroup) -> "ConsumerNames":
+    def of(cls, channel: str, record: Subscription | QueueGroup) -> ConsumerNames:
         if isinstance(record, QueueGroup):
             return cls(channel, "", record.durable_name, record.name)
         return cls(channel, record.client_id, record.durable_name)

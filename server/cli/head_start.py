@@ -52,7 +52,7 @@ def open_ports(plan: Plan, environ: Mapping[str, str]) -> OpenPorts | None:
                 child = EarlyChild(plan.child, binary.find(environ.get(binary.VARIABLE)))
                 lobby = _subscribe(child, greeting, plan.child.connect_host)
             on_failure.pop_all()
-    except (ServerError, OSError):
+    except ServerError, OSError:
         return None
 
     if monitoring is not None and lobby is not None:

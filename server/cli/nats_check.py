@@ -35,7 +35,7 @@ def without_unknown_keys(evaluation: Evaluation) -> Evaluation:
     try:
         with TemporaryDirectory(DIRECTORY_PREFIX) as directory:
             errors = _run(binary.find(options.nats_server_binary), child_config(options), directory, "-t")
-    except (ChildError, ConfigError, OSError, subprocess.TimeoutExpired):
+    except ChildError, ConfigError, OSError, subprocess.TimeoutExpired:
         return evaluation  # the start reports the cause
     # NATS reports a map or an array at its last line, which belongs to the enclosing key.
     paths = {key if key.endswith(f".{name}") else f"{key}.{name}" for key, name in _UNKNOWN_KEY.findall(errors)}

@@ -76,7 +76,7 @@ class MemberRequests:
 
         try:
             node_id = json.loads(payload)["node_id"].encode(errors="surrogatepass")
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             respond(encode_reply(error="the request must be a JSON object with the string node_id"))
             return
 

@@ -55,7 +55,7 @@ class Step(NamedTuple):
     number: int
     body: bytes = b""
 
-    def reply(self, kind: bytes, body: bytes = b"") -> "Step":
+    def reply(self, kind: bytes, body: bytes = b"") -> Step:
         return Step(kind, self.nonce, self.number + 1, body)
 
 

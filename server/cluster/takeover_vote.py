@@ -39,7 +39,7 @@ class TakeoverBallot:
     vote: tuple[str, str] | None = None
     """The node ID and token of the candidate for which the node has voted. Invariant: `token` is then empty."""
 
-    def is_quorum(self, supporters: Collection["TakeoverBallot"]) -> bool:
+    def is_quorum(self, supporters: Collection[TakeoverBallot]) -> bool:
         """Return whether this node and `supporters` are a quorum of the cluster that this node knows."""
         node_ids = {self.node_id, *(ballot.node_id for ballot in supporters)}
         return self.node_id in self.voters and 2 * len(node_ids.intersection(self.voters)) > len(self.voters)

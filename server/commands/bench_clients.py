@@ -110,7 +110,7 @@ class BenchPublisher:
         channel: str,
         share: int,
         window: int,
-        payloads: "Payloads",
+        payloads: Payloads,
         latencies: Latencies,
     ) -> None:
         self.acked_count = 0
@@ -154,7 +154,7 @@ class BenchPublisher:
 class BenchSubscriber:
     """Records the latencies of messages until it, or its queue group, has received the number that `goal` sets."""
 
-    def __init__(self, client: StanClient, goal: "Goal", payloads: "Payloads", latencies: Latencies) -> None:
+    def __init__(self, client: StanClient, goal: Goal, payloads: Payloads, latencies: Latencies) -> None:
         self.count = 0
         self._client = client
         self._goal = goal

@@ -63,7 +63,7 @@ _QUOTE_VARIABLE: Final = "if the variable holds a password or other text, its va
 class ConfigValue:
     """A parsed value with its position. A `$name` reference shares the referenced value instead of copying it."""
 
-    value: "Scalar | tuple[ConfigValue, ...] | ConfigBlock"
+    value: Scalar | tuple[ConfigValue, ...] | ConfigBlock
     position: FilePosition
     """The start of the value or, for a value from an environment variable, the position of the reference."""
     is_referenced: bool = False

@@ -14,7 +14,7 @@ class DurablePosition:
     acked: tuple[tuple[int, int], ...] = ()
 
     @classmethod
-    def of(cls, durable: Subscription | QueueGroup, offset: int) -> "DurablePosition":
+    def of(cls, durable: Subscription | QueueGroup, offset: int) -> DurablePosition:
         """Return the position of a durable in a stream whose sequences exceed the channel's by `offset`."""
         if isinstance(durable, QueueGroup):
             floor, held = durable.holders.floor, durable.holders.held()
@@ -32,13 +32,13 @@ class DurablePosition:
         ranges = b"".join(b"%d-%d," % span for span in self.acked)
         return f"{self.first}+{hashlib.sha256(ranges).hexdigest()[:16]}" if ranges else str(self.first)
 
-    def shifted(self, offset: int) -> "DurablePosition":
+    def shifted(self, offset: int) -> DurablePosition:
         """Return this position in a stream whose sequences are higher by `offset`."""
         return DurablePosition(
             self.first + offset, tuple((first + offset, last + offset) for first, last in self.acked)
         )
 
-    def starting_at(self, seq: int) -> "DurablePosition":
+    def starting_at(self, seq: int) -> DurablePosition:
         """Return this position without the sequences below `seq`."""
         first = max(self.first, seq)
         acked = tuple(span for span in self.acked if span[1] >= first)

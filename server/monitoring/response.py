@@ -36,7 +36,7 @@ class Fragment(NamedTuple):
     cost_us: float
 
 
-Fragments = Generator[Fragment, None, None]
+Fragments = Generator[Fragment]
 
 
 def into_chunks(fragments: Iterable[Fragment]) -> Iterator[str]:

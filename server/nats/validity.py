@@ -41,7 +41,7 @@ def of_certificate(base64: bytes) -> Validity | None:
         _serial, _algorithm, _issuer, period, *_ = (body for tag, body in _elements(signed_part) if tag != _VERSION_TAG)
         start, end = _elements(period)
         return Validity(_seconds(*start), _seconds(*end))
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return None
 
 

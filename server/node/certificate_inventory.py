@@ -126,6 +126,6 @@ def read_periods(files: list[FileInUse]) -> list[FileInUse]:
         try:
             if period := validity.of_jwt(KeyFile(file.path, CREDENTIALS_KEY).read().jwt):
                 found.append(replace(file, periods=(period,)))
-        except (OptionError, ValueError):
+        except OptionError, ValueError:
             found.append(file)
     return found

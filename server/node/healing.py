@@ -90,7 +90,7 @@ class ClusterFacts(NamedTuple):
     members: Collection[str]
     up: Collection[str]
     """The IDs of the reachable nodes."""
-    facts: "Mapping[str, NodeFacts]"
+    facts: Mapping[str, NodeFacts]
     """What each node has recently reported about itself, by node ID."""
     needs_snapshot: bool = True
     """False if the node can get all data from the leader's log, so that the leader's store plays no part."""

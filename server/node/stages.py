@@ -37,13 +37,13 @@ class Stages:
     """
 
     takeover: TakeoverStatus = field(default_factory=TakeoverStatus)
-    certificates: "CertificateInventory | None" = None
+    certificates: CertificateInventory | None = None
     """The certificates in use, if a monitoring port or another node can ask for this node's status."""
-    renewals: "list[CertificateRenewal]" = field(default_factory=list)
+    renewals: list[CertificateRenewal] = field(default_factory=list)
     router: ClientRouter | None = None
-    ft_group: "FtGroup | None" = None
+    ft_group: FtGroup | None = None
     """The FT group, if one is configured. A standby runs the later stages only when it becomes active."""
-    rebuild: "Rebuild | None" = None
+    rebuild: Rebuild | None = None
     """The replacement of a cluster node's damaged files, if they could not be opened."""
     data: NodeStorage | None = None
     streams: Path | None = None

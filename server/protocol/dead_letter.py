@@ -35,7 +35,7 @@ class DeadLetter:
         return PREFIX + urlencode({name: value for name, value in fields.items() if value != ""})
 
     @classmethod
-    def decode(cls, text: str) -> "DeadLetter | None":
+    def decode(cls, text: str) -> DeadLetter | None:
         """Parse a reply field that `encode` produced, or return None for any other. Unknown fields are ignored."""
         if not text.startswith(PREFIX):
             return None

@@ -19,7 +19,7 @@ TAIL_WILDCARD: Final = ">"
 class _Node:
     """A trie node: its children by next subject token, and the name or pattern that ends at this node, if any."""
 
-    children: "dict[str, _Node]" = field(default_factory=dict)
+    children: dict[str, _Node] = field(default_factory=dict)
     entry: str | None = None
 
 
@@ -39,13 +39,13 @@ class Sublist:
         """Return a name or pattern that matches `channel`, or None. If several match, the choice is deterministic."""
         return next(self.entries_of(channel), None)
 
-    def widest(self) -> "Sublist":
+    def widest(self) -> Sublist:
         """Return an equivalent list without the names and patterns that a wider pattern already covers."""
         return Sublist(entry for entry in self.entries if all(wider == entry for wider in self.entries_of(entry)))
 
-    def common_with(self, other: "Sublist") -> str | None:
+    def common_with(self, other: Sublist) -> str | None:
         """Return a name or pattern of `other` that shares a channel with this list, or None if there is none."""
-        pairs = [(self._root, other._root)]  # noqa: SLF001  same class
+        pairs = [(self._root, other._root)]
         while pairs:
             ours, theirs = pairs.pop()
             if ours.entry is not None and theirs.entry is not None:

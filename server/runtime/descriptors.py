@@ -67,7 +67,7 @@ def _usage_of(process: Path) -> tuple[int, int]:
         limit = (process / "limits").read_text(encoding="ascii").partition("Max open files")[2].split()[0]
         # Since Linux 6.2, the directory's size is the count, which saves listing thousands of connections.
         count = (process / "fd").stat().st_size or len(os.listdir(process / "fd"))  # noqa: PTH208
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0, 0
     return count, int(limit) if limit.isdigit() else 0
 

@@ -52,7 +52,7 @@ class OpenSlice:
     first_timestamp_ns: int = 0
 
     @classmethod
-    def at(cls, seq: int) -> "OpenSlice":
+    def at(cls, seq: int) -> OpenSlice:
         return cls(seq, seq)
 
     def find_end(self, bounds: SliceBounds, block_first_seq: int, data: bytes, last: int, overhead: int) -> int:

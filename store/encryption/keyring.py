@@ -69,7 +69,7 @@ class Keyring:
         self._sealer = self._derive(self._prefix)
 
     @classmethod
-    def new(cls, cipher: Cipher, wrapping: WrappingKey | None = None) -> "Keyring":
+    def new(cls, cipher: Cipher, wrapping: WrappingKey | None = None) -> Keyring:
         return cls(_new_key(), cipher=cipher, wrapping=wrapping)
 
     # ---- values
@@ -132,20 +132,20 @@ class Keyring:
         """Return the data keys unencrypted, for a node that receives a snapshot. The result must not be stored."""
         return b"".join(number + key for number, key in self._keys.items())
 
-    def joined(self, exported: bytes) -> "Keyring":
+    def joined(self, exported: bytes) -> Keyring:
         """Return a keyring that also has the keys `exported` by another node, to decrypt its snapshot."""
         return self._with_keys(self._keys | _decode_keys(exported), is_renewing=False)
 
-    def renewed(self) -> "Keyring":
+    def renewed(self) -> Keyring:
         """Return a keyring with a new data key to start a key rotation, or this keyring if one is in progress."""
         return self if self.is_renewing else self._with_keys(_new_key() | self._keys, is_renewing=True)
 
-    def reduced(self, used: Collection[bytes] = (), *, is_renewing: bool = False) -> "Keyring":
+    def reduced(self, used: Collection[bytes] = (), *, is_renewing: bool = False) -> Keyring:
         """Return a keyring with only the newest key and those in `used`. Key rotation ends unless `is_renewing`."""
         keys = {number: key for number, key in self._keys.items() if number == self.newest_id or number in used}
         return self._with_keys(keys, is_renewing=is_renewing)
 
-    def _with_keys(self, keys: Mapping[bytes, bytes], *, is_renewing: bool) -> "Keyring":
+    def _with_keys(self, keys: Mapping[bytes, bytes], *, is_renewing: bool) -> Keyring:
         return Keyring(
             keys,
             cipher=self._cipher,

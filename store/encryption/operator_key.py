@@ -30,7 +30,7 @@ class WrappingKey:
     key: bytes
 
     @classmethod
-    def derive(cls, text: bytes | bytearray, salt: bytes) -> "WrappingKey":
+    def derive(cls, text: bytes | bytearray, salt: bytes) -> WrappingKey:
         return cls(salt, scrypt(text, salt=salt, n=SCRYPT_COST, r=SCRYPT_BLOCK, p=1, dklen=KEY_BYTES))
 
     def wrap(self, content: bytes) -> bytes:

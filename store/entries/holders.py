@@ -129,14 +129,14 @@ class Holders:
             self._replace_page(number, reassigned)
         return has_held
 
-    def _replace_page(self, number: int, page: "array[int]") -> None:
+    def _replace_page(self, number: int, page: array[int]) -> None:
         """Overwrite page `number` with `page`, which has the same sequences pending, so only slots are re-encoded."""
         self._pages[number][:] = page
         if number in self._encoded:
             seqs, _ = self._encoded[number]
             self._encoded[number] = seqs, _encode_slots(page, seqs)
 
-    def append(self, slots: "array[int]") -> None:
+    def append(self, slots: array[int]) -> None:
         """Record new deliveries: the messages after the last sent sequence went to `slots`, one each, in order."""
         number, index = divmod(self.last + 1, PAGE)
         end = index + len(slots)
@@ -149,7 +149,7 @@ class Holders:
                 part = slots[start : start + PAGE]
                 self._page(later)[: len(part)] = part
 
-    def _page(self, number: int) -> "array[int]":
+    def _page(self, number: int) -> array[int]:
         """Return page `number` for modification. It is created if missing, in which case no later page may exist."""
         self._changed[number] = None
         page = self._pages.get(number)
@@ -197,7 +197,7 @@ class Holders:
         """The approximate number of sequences that a scan for all pending messages has to visit."""
         return min(len(self._pages) * PAGE, self.last - self.floor)
 
-    def pages(self) -> Iterator[tuple[int, "array[int]"]]:
+    def pages(self) -> Iterator[tuple[int, array[int]]]:
         """Yield each page with its first sequence, in ascending order. Pages may change during the iteration."""
         for number in tuple(self._pages):
             page = self._pages.get(number)
@@ -255,7 +255,7 @@ class Holders:
         data = self._slots_from(seq).tobytes().rstrip(b"\0")
         return data + bytes(len(data) % 2)
 
-    def _slots_from(self, seq: int) -> "array[int]":
+    def _slots_from(self, seq: int) -> array[int]:
         first, index = divmod(seq, PAGE)
         slots = (self._pages.get(first) or ACKED * PAGE)[index:]
         for number in range(first + 1, self.last // PAGE + 1):
@@ -265,7 +265,7 @@ class Holders:
     # ---- copies and encoding
 
     @classmethod
-    def of(cls, last: int, held: Mapping[int, int]) -> "Holders":
+    def of(cls, last: int, held: Mapping[int, int]) -> Holders:
         """Build an instance from the last sent sequence and the slot of each pending sequence."""
         holders = cls(last)
         for seq in sorted(held):
@@ -273,7 +273,7 @@ class Holders:
         holders.advance()
         return holders
 
-    def copy(self) -> "Holders":
+    def copy(self) -> Holders:
         holders = Holders(self.last)
         holders._pages = {number: page[:] for number, page in self._pages.items()}
         holders._changed = self._changed.copy()
@@ -302,7 +302,7 @@ class Holders:
         return b"".join((head, *seqs, *slots, newest[_leading_zeros(newest) :].tobytes()))
 
     @classmethod
-    def decode(cls, data: bytes) -> "Holders":
+    def decode(cls, data: bytes) -> Holders:
         """Decode the output of `encode`. Raises ValueError or struct.error if `data` is malformed."""
         last, number = HEAD.unpack_from(data)
         end = HEAD.size + number * array("Q").itemsize
@@ -319,12 +319,12 @@ class Holders:
         return holders
 
 
-def _encode_held(base: int, slots: "array[int]") -> tuple[bytes, bytes]:
+def _encode_held(base: int, slots: array[int]) -> tuple[bytes, bytes]:
     seqs = array("Q", compress(count(base), slots)).tobytes()
     return seqs, _encode_slots(slots, seqs)
 
 
-def _encode_slots(slots: "array[int]", seqs: bytes) -> bytes:
+def _encode_slots(slots: array[int], seqs: bytes) -> bytes:
     """Return the nonzero `slots` as bytes. `seqs` has 8 bytes for each of them, and is used only to check the count."""
     data = slots.tobytes().replace(b"\0\0", b"")
     # The shortcut removes too much where one held slot ends with a zero byte and the next begins with one.
@@ -340,5 +340,5 @@ def _indexes(page: bytes, slot: bytes) -> Iterator[int]:
         at = page.find(slot, at + 1)
 
 
-def _leading_zeros(slots: "array[int]") -> int:
+def _leading_zeros(slots: array[int]) -> int:
     return len(slots) - (len(slots.tobytes().lstrip(b"\0")) + 1) // 2

@@ -76,7 +76,7 @@ class Ranges:
         return bytes(out)
 
     @classmethod
-    def decode(cls, data: bytes) -> "Ranges":
+    def decode(cls, data: bytes) -> Ranges:
         """Decode the output of `encode`. Raises ValueError if `data` is malformed."""
         distances: list[int] = []
         value = shift = 0

@@ -94,7 +94,7 @@ class DatabaseRecord(NamedTuple):
     root: int = NO_PAGE
 
     @classmethod
-    def decode(cls, record: bytes | memoryview) -> "DatabaseRecord":
+    def decode(cls, record: bytes | memoryview) -> DatabaseRecord:
         return cls(*_WHOLE_RECORD.unpack(record))
 
 

@@ -32,7 +32,7 @@ class MissingRange(NamedTuple):
         """Return the `count` sequences that are fetched first."""
         return self.seqs[-count:] if self.is_backward else self.seqs[:count]
 
-    def after(self, count: int) -> "MissingRange":
+    def after(self, count: int) -> MissingRange:
         """Return what is still missing once `count` messages have been fetched."""
         remaining = self.seqs[:-count] if self.is_backward else self.seqs[count:]
         return MissingRange(self.channel_id, remaining, self.is_backward)

@@ -31,7 +31,7 @@ class NeededLengths(NamedTuple):
     def is_met(self) -> bool:
         return not self.seqs or (self.number <= 0 and self.size <= 0)
 
-    def after(self, number: int, size: int) -> "NeededLengths":
+    def after(self, number: int, size: int) -> NeededLengths:
         """Return what is still needed after the first `number` messages, which have `size` bytes."""
         return NeededLengths(self.seqs[number:], self.number - number, self.size - size)
 

@@ -61,7 +61,7 @@ class HeadLengths:
 
     first_seq: int
     last_seq: int
-    ends: "array[int]"
+    ends: array[int]
 
 
 @dataclass(slots=True)

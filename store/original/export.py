@@ -56,12 +56,12 @@ def message_records(first_seq: int, offset: int, messages: Sequence[bytes]) -> t
     An export spends most of its time here, so each step processes all messages without a loop in Python.
     """
     sizes = list(map(len, messages))
-    heads = map(HEAD.pack, sizes, map(zlib.crc32, messages))
+    heads = map(HEAD.pack, sizes, map(zlib.crc32, messages), strict=True)
     offsets = accumulate(map(HEAD.size.__add__, sizes), initial=offset)
     times = map(attrgetter("timestamp"), map(pb.Message.FromString, messages))
     entries = list(map(_INDEX_FIELDS.pack, count(first_seq), offsets, times, sizes))
     checksums = map(_INDEX_CHECKSUM.pack, map(zlib.crc32, entries))
-    return b"".join(map(add, heads, messages)), b"".join(map(add, entries, checksums))
+    return b"".join(map(add, heads, messages, strict=True)), b"".join(map(add, entries, checksums, strict=True))
 
 
 def record_file(records: Iterable[tuple[int, Message]]) -> bytes:

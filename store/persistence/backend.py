@@ -118,7 +118,7 @@ class Backend(BlockSource, LengthReader, Protocol):
         Blocks, and may be called from any thread. Raises StoreError.
         """
 
-    def install(self, prepared: VerifiedSnapshot) -> "Backend":
+    def install(self, prepared: VerifiedSnapshot) -> Backend:
         """Durably replace all data with a prepared snapshot. Close this backend and return the one to use instead.
 
         Raises WriteError, in which case the storage holds either the old state or the new one.

@@ -93,7 +93,7 @@ class _Ticket:
     channel: Channel
     seq: int
     max_bytes: int
-    on_release: Callable[["_Ticket"], None]
+    on_release: Callable[[_Ticket], None]
     load: QueryLoad | None = None
     holders: int = 0
     is_done: bool = False

@@ -286,7 +286,7 @@ class SqlBackend:
         keyring = received_keyring(key) if own is None else own.joined(key)
         return prepare_copy(directory, self._identity, is_synced=False, keyring_of=lambda _: keyring)
 
-    def install(self, prepared: VerifiedSnapshot) -> "SqlBackend":
+    def install(self, prepared: VerifiedSnapshot) -> SqlBackend:
         """Replace all rows with the contents of the prepared snapshot, in one transaction. Raises WriteError.
 
         The node holds the database's lock, and the caller has stopped the writer. The last statement confirms the lock,

@@ -52,7 +52,7 @@ class MessageFigures:
     total_bytes: int
     last_timestamp_ns: int
 
-    def followed_by(self, later: "MessageFigures") -> "MessageFigures":
+    def followed_by(self, later: MessageFigures) -> MessageFigures:
         """Return these statistics combined with those of the `later` rows of the same channel."""
         return MessageFigures(
             self.count + later.count,

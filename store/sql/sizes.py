@@ -51,7 +51,7 @@ class _ChannelSizes:
     """The total size of each negative run that has been read, by run number."""
     run_rows: dict[int, int] = field(default_factory=dict)
     """The number of rows that each of those runs had."""
-    runs: "dict[int, array[int] | bytes]" = field(default_factory=dict)
+    runs: dict[int, array[int] | bytes] = field(default_factory=dict)
     """The message sizes in arrays ("runs") of `chunked.CHUNK_ROWS` consecutive messages, by run number.
 
     Run 0 starts with the first message published since start-up, so older messages are in negative runs. All runs but
@@ -71,7 +71,7 @@ class _ChannelSizes:
     def missing_bytes(self) -> int:
         return self.total_bytes - sum(self.run_bytes.values())
 
-    def put(self, number: int, sizes: "array[int]") -> None:
+    def put(self, number: int, sizes: array[int]) -> None:
         """Keep the `sizes` of the negative run `number`, unless another thread has read them first."""
         if number not in self.run_bytes:
             self.run_bytes[number] = sum(sizes)
@@ -221,11 +221,11 @@ class MessageSizes:
             except DatabaseError:
                 self._stopped.wait(RETRY_S)
 
-    def _put(self, known: _ChannelSizes, number: int, sizes: "array[int]") -> None:
+    def _put(self, known: _ChannelSizes, number: int, sizes: array[int]) -> None:
         with self._lock:
             known.put(number, sizes)
 
-    def _read_run(self, channel_id: int, seqs: range) -> "array[int]":
+    def _read_run(self, channel_id: int, seqs: range) -> array[int]:
         """Return the sizes of `seqs`, some of whose rows may be missing."""
         with self._database.transaction() as connection:
             rows = connection.rows(

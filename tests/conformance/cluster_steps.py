@@ -167,7 +167,7 @@ async def nobody_answers(client: RawClient, subject: str, payload: bytes, *, tim
     """Whether a request times out or NATS reports "no responders"."""
     try:
         await client.nats.request(subject, payload, timeout_s=timeout_s)
-    except (TimeoutError, NoRespondersError):
+    except TimeoutError, NoRespondersError:
         return True
     return False
 

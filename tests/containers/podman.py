@@ -64,7 +64,7 @@ def retry(look: Callable[[], T]) -> T:
     while True:
         try:
             return look()
-        except (AssertionError, OSError):
+        except AssertionError, OSError:
             if time.monotonic() > deadline:
                 raise
         _pause.wait(POLL_S)

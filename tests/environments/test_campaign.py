@@ -80,7 +80,8 @@ class Campaign:
                 *(self._subscribe(self._client, one.name, is_durable=True) for one in self._channels)
             )
             tasks = [
-                group.create_task(work) for work in (self._publish(), *map(self._lag, self._channels, subscriptions))
+                group.create_task(work)
+                for work in (self._publish(), *map(self._lag, self._channels, subscriptions, strict=True))
             ]
             await self._inject_faults()
             self._lag_s = 0
@@ -142,7 +143,7 @@ class Campaign:
         subscriptions = await asyncio.gather(*(self._subscribe(reader, "backlog", start) for start in starts))
         before = self._read_bytes()
         try:
-            await asyncio.wait_for(asyncio.gather(*map(work, starts, subscriptions)), DEADLINE_S)
+            await asyncio.wait_for(asyncio.gather(*map(work, starts, subscriptions, strict=True)), DEADLINE_S)
         except TimeoutError:
             self._violate(f"not within {DEADLINE_S} s: {STEPS} messages for each reader of the backlog")
         count = sum(len(one.received) for one in subscriptions)

@@ -50,7 +50,7 @@ class _Source:
     start: int
     is_durable: bool
     is_group: bool
-    members: "dict[str, _Life]" = field(default_factory=dict)
+    members: dict[str, _Life] = field(default_factory=dict)
     """The online subscriptions, by inbox."""
     next_new: int = 0
     acked: set[int] = field(default_factory=set)

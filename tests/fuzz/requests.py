@@ -297,7 +297,7 @@ class _Run:
 
     # ---- effects
 
-    def _snapshot(self) -> "_Snapshot":
+    def _snapshot(self) -> _Snapshot:
         state = self.state
         return _Snapshot(
             clients={name: client.conn_id for name, client in state.clients.items()},
@@ -310,7 +310,7 @@ class _Run:
         )
 
     def _is_accepted(
-        self, case: Case, answers: list[Frame], allowed: verdict.Verdict, before: "_Snapshot", after: "_Snapshot"
+        self, case: Case, answers: list[Frame], allowed: verdict.Verdict, before: _Snapshot, after: _Snapshot
     ) -> bool:
         """Whether the request succeeded, judged by its response, else by its verdict, else by its effect."""
         if answers:
@@ -334,7 +334,7 @@ class _Run:
             "NATS subscriptions": dict(self.leader.nats.subjects),
         }
 
-    def _check_unchanged(self, case: Case, before: "_Snapshot", records: dict[str, object], entries: int) -> None:
+    def _check_unchanged(self, case: Case, before: _Snapshot, records: dict[str, object], entries: int) -> None:
         """Check that a request has left no state, given the state and the number of log entries before it."""
         after = self._snapshot()
         if case.kind == "subscribe":
@@ -344,7 +344,7 @@ class _Run:
         logged = [one for entry in self.leader.log.applied[entries:] for one in entry]
         assert all(isinstance(one, CreateChannel | Progress | GroupProgress) for one in logged), logged
 
-    def _check_effect(self, case: Case, before: "_Snapshot", after: "_Snapshot") -> None:
+    def _check_effect(self, case: Case, before: _Snapshot, after: _Snapshot) -> None:
         effects: dict[str, Callable[[bytes, _Snapshot, _Snapshot], None]] = {
             "connect": self._connected,
             "publish": lambda payload, old, new: self._published(payload, old, new, case.repeats),
@@ -355,7 +355,7 @@ class _Run:
         }
         effects[case.kind](case.payload, before, after)
 
-    def _connected(self, payload: bytes, before: "_Snapshot", after: "_Snapshot") -> None:
+    def _connected(self, payload: bytes, before: _Snapshot, after: _Snapshot) -> None:
         request = pb.ConnectRequest.FromString(payload)
         self._note_connection(payload)
         assert after.clients == {**before.clients, request.clientID: request.connID}
@@ -366,14 +366,14 @@ class _Run:
         request = pb.ConnectRequest.FromString(payload)
         self.owners[request.connID] = request.clientID
 
-    def _published(self, payload: bytes, before: "_Snapshot", after: "_Snapshot", count: int) -> None:
+    def _published(self, payload: bytes, before: _Snapshot, after: _Snapshot, count: int) -> None:
         message = pb.PubMsg.FromString(payload)
         self.world.stored.setdefault(message.subject, []).extend([(message.data, message.reply)] * count)
         wanted = {**before.channels, message.subject: before.channels.get(message.subject, 0) + count}
         assert after.channels == wanted
         assert (after.clients, after.subscriptions) == (before.clients, before.subscriptions)
 
-    def _subscribed(self, payload: bytes, before: "_Snapshot", after: "_Snapshot") -> None:
+    def _subscribed(self, payload: bytes, before: _Snapshot, after: _Snapshot) -> None:
         request = pb.SubscriptionRequest.FromString(payload)
         changed = {key for key, value in after.subscriptions.items() if before.subscriptions.get(key) != value}
         if changed:  # else an online durable was replaced by one with the same inbox
@@ -383,14 +383,14 @@ class _Run:
         assert after.channels == {request.subject: 0, **before.channels}
         assert after.clients == before.clients
 
-    def _ended(self, _payload: bytes, before: "_Snapshot", after: "_Snapshot") -> None:
+    def _ended(self, _payload: bytes, before: _Snapshot, after: _Snapshot) -> None:
         changed = {key for key, value in before.subscriptions.items() if after.subscriptions.get(key) != value}
         assert changed == {self.ending}
         one = self.ending
         assert one not in after.subscriptions or not after.subscriptions[one][2]
         assert (after.clients, after.channels) == (before.clients, before.channels)
 
-    def _closed(self, payload: bytes, before: "_Snapshot", after: "_Snapshot") -> None:
+    def _closed(self, payload: bytes, before: _Snapshot, after: _Snapshot) -> None:
         client_id = pb.CloseRequest.FromString(payload).clientID
         assert after.clients == {name: conn_id for name, conn_id in before.clients.items() if name != client_id}
         assert [one for one in after.subscriptions.values() if one[0] == client_id and one[2]] == []
@@ -447,7 +447,7 @@ class _Snapshot:
     groups: dict[int, list[int]]
     channels: dict[str, int]
 
-    def allow_channel(self, request: pb.SubscriptionRequest | None, after: "_Snapshot") -> None:
+    def allow_channel(self, request: pb.SubscriptionRequest | None, after: _Snapshot) -> None:
         """Allow for the channel that a refused subscribe may have created (B64, B84)."""
         if request is not None and after.channels.get(request.subject) == 0:
             self.channels.setdefault(request.subject, 0)

@@ -35,7 +35,7 @@ class Listener:
     client_id: str
     place: Place
     ack_wait_ns: int
-    held: dict[int, "Delivery"] = field(default_factory=dict)
+    held: dict[int, Delivery] = field(default_factory=dict)
     first: dict[int, int] = field(default_factory=dict)
     """The number of the first delivery of each sequence to this subscriber."""
     recent: dict[int, int] = field(default_factory=dict)

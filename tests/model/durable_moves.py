@@ -459,7 +459,7 @@ class World:
         if self.command is not None:
             try:
                 next(self.command)
-            except (StopIteration, RefusedError):
+            except StopIteration, RefusedError:
                 self.command = None
 
     def apply_entry(self) -> None:

@@ -334,7 +334,7 @@ class Pending:
         if self.has_failed and 0 in self.promises:  # only the replicated state is certain to be kept
             self.has_failed = None
 
-    def recovered(self, due_ns: int, working_ns: int, certain_ns: int, now_ns: int) -> "Pending":
+    def recovered(self, due_ns: int, working_ns: int, certain_ns: int, now_ns: int) -> Pending:
         """Return this pending message as it is after a restart.
 
         It is due at its replicated due time if it has one, at `working_ns` if its holder had sent `in_progress`, or
@@ -513,7 +513,7 @@ class Subscription:
 class Survived:
     """The progress of one subscription or queue group, as the server recovered it after a restart."""
 
-    subscription: "Subscription | Group"
+    subscription: Subscription | Group
     last_sent: int
     pending: list[int]
     held: dict[int, str] = field(default_factory=dict)

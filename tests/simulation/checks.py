@@ -80,7 +80,7 @@ class Canonical(NamedTuple):
 class Checks:
     """Observes every event of a cluster group, and raises ViolationError if an invariant is broken."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self.restored_index: int | None = None
         """The index after which the state was marked as restored, which no log entry records."""
         self._group = group

@@ -43,7 +43,7 @@ def unique_id(data: bytes) -> str:
 class Link(Connection):
     """The NATS connection of a client or an operator."""
 
-    def __init__(self, world: "Simulation", name: str) -> None:
+    def __init__(self, world: Simulation, name: str) -> None:
         super().__init__(world.network, f"c{world.random.randrange(len(world.profile.places))}")
         self.world, self.name = world, name
         self._handlers: dict[int, tuple[str, Callable[[str, bytes], None]]] = {}
@@ -164,7 +164,7 @@ class Link(Connection):
 class Client(Link):
     """A simulated STAN client. With `is_judged`, a failed request counts as a disturbance of the run."""
 
-    def __init__(self, world: "Simulation", name: str, *, is_judged: bool = True) -> None:
+    def __init__(self, world: Simulation, name: str, *, is_judged: bool = True) -> None:
         super().__init__(world, name)
         self.is_connected = False
         self.open: dict[str, float] = {}

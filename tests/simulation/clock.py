@@ -81,18 +81,18 @@ class ProcessLoop(MovedLoop):
     def fail(self, error: Exception) -> None:
         self.clock.fail(error)
 
-    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
         """Start a task. Its creator is responsible for checking the result."""
         self._tasks.append(super().create_task(coro, **options))
         return self._tasks[-1]
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         """Return a future. In a killed process this raises, so that `finally` clauses exit instead of waiting."""
         if self.is_dead:
             raise RuntimeError("the process is dead")
         return super().create_future()
 
-    def start(self, coroutine: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+    def start(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Start a task whose failure ends the run."""
         task = self.create_task(coroutine)
         task.add_done_callback(asyncio.Task.result)

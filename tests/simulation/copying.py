@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 class CopyChecks:
     """Observes the flagged nodes of a cluster group."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self.committed: dict[int, dict[int, bytes]] = defaultdict(dict)
         """Every committed message by channel ID and sequence, as of the last check."""
         self.abandoned: set[bytes] = set()

@@ -30,7 +30,7 @@ RECONNECT_MAX_S: Final = 1.5
 class Faults:
     """Injects faults into one cluster group until `heal` is called."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._world = group.world
         self._profile = group.world.profile
@@ -406,7 +406,7 @@ class Faults:
         self._world.note_link_fault(seconds + lag_s)
         time.later(seconds, end)
 
-    def _server_of(self, group: "Group") -> str:
+    def _server_of(self, group: Group) -> str:
         """Return the NATS server of a cluster group's leader, or that of any of its nodes."""
         leader = group.leader()
         node_id = leader.host.node_id if leader else self._random.choice(list(group.hosts))

@@ -39,7 +39,7 @@ class DiskCopy(NamedTuple):
 class Group:
     """One Raft cluster. `name` is empty if it serves all channels, and a single node is then a standalone server."""
 
-    def __init__(self, world: "Simulation", name: str, node_count: int) -> None:
+    def __init__(self, world: Simulation, name: str, node_count: int) -> None:
         self.world, self.name = world, name
         self.hosts: dict[str, Host] = {}
         self.journals: dict[Member, JournalImage] = {}

@@ -86,7 +86,7 @@ class Host:
     """Whether a scenario keeps the store's transactions from finishing, so that its file falls behind."""
     has_joined: bool = False
     is_diverged: bool = False
-    process: "Process | None" = None
+    process: Process | None = None
     is_wanted: bool = True
     """False once the operator has removed the node."""
     lacks_to: int = 0
@@ -131,7 +131,7 @@ class _Shutdown(Shutdown):
 class Process(Server):
     """A simulated server process on a host, from its start until it exits or is killed."""
 
-    def __init__(self, group: "Group", host: Host) -> None:
+    def __init__(self, group: Group, host: Host) -> None:
         self.group, self.host, self.world = group, host, group.world
         self.loop = loop = ProcessLoop(self.world.time, next(self.world.numbers), self)
         self.sockets: list[Socket] = []
@@ -332,7 +332,7 @@ class Process(Server):
 class _Log(logging.Handler):
     """Copies the nodes' log lines to the trace. A logged traceback is a bug, and fails the run."""
 
-    def __init__(self, world: "Simulation") -> None:
+    def __init__(self, world: Simulation) -> None:
         super().__init__()
         self._world = world
 
@@ -374,7 +374,7 @@ def _copy_replacements(profile: Profile) -> dict[str, object]:
 
 
 @contextmanager
-def simulated(world: "Simulation") -> Iterator[None]:
+def simulated(world: Simulation) -> Iterator[None]:
     """Replace everything through which the server would reach the real machine, other than the store's files."""
     time, random = world.time, world.random
 

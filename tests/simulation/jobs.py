@@ -29,7 +29,7 @@ END_NS: Final = 2**62
 class Jobs:
     """The application's view of the work queues (B470, B473, B476, B477, B478)."""
 
-    def __init__(self, world: "Simulation") -> None:
+    def __init__(self, world: Simulation) -> None:
         self._world, self._named = world, world.profile.named
         self.sequences: dict[str, int] = {}
         """The sequence of each stored message, by its unique ID."""

@@ -43,7 +43,7 @@ class Connection:
 
     is_raft = False
 
-    def __init__(self, network: "Network", server: str) -> None:
+    def __init__(self, network: Network, server: str) -> None:
         self.network = network
         self.server = server
         self.is_up = True

@@ -66,7 +66,7 @@ class ResumeOrder:
     Suspects go before the other messages, and have their own order (B455). A message request can postpone a message.
     """
 
-    def __init__(self, world: "Simulation", recording: Recording, inbox: str) -> None:
+    def __init__(self, world: Simulation, recording: Recording, inbox: str) -> None:
         self._world, self._recording, self._inbox = world, recording, inbox
         self._leader_changes = len(world.leader_changes)
         self._offered: set[int] = set()
@@ -89,7 +89,7 @@ class ResumeOrder:
 class Ordering:
     """Checks the order of the deliveries to one queue group against the acks and requests of its members."""
 
-    def __init__(self, world: "Simulation", recording: Recording, sent: list[Sent]) -> None:
+    def __init__(self, world: Simulation, recording: Recording, sent: list[Sent]) -> None:
         self._world, self._recording, self._sent = world, recording, sent
         self._reliable = Calm.except_for(world.link_faults, before_ns=ROUND_TRIP_NS, after_ns=ROUND_TRIP_NS)
         self._left_ns = {one.member: one.at_ns for one in recording.events if isinstance(one, Leaving)}

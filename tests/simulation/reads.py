@@ -77,7 +77,7 @@ class LoaderThreads:
         process.loop.call_later(seconds, step, call)
 
 
-def _running_process() -> "Process | None":
+def _running_process() -> Process | None:
     return getattr(asyncio._get_running_loop(), "owner", None)
 
 
@@ -101,7 +101,7 @@ def _blocking_read(backend: LmdbBackend, read: Callable[..., object], channel_id
     return read(backend, channel_id, seq)
 
 
-def replacements(world: "Simulation") -> dict[str, object]:
+def replacements(world: Simulation) -> dict[str, object]:
     """Return the patches that make reads independent of the real page cache, threads and clock."""
     patches: dict[str, object] = {
         "store.files.random_reads.RandomReads.read_cached": _read_cached,

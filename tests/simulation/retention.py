@@ -71,7 +71,7 @@ def _began_ns(recording: Recording) -> int | None:
 class Retention:
     """Checks each removal from the `JUDGED` channels, by following the logs of the cluster groups that own them."""
 
-    def __init__(self, world: "Simulation") -> None:
+    def __init__(self, world: Simulation) -> None:
         self._world, self._profile = world, world.profile
         self.first: dict[str, int] = dict.fromkeys(JUDGED, 1)
         """The first sequence that each channel holds."""

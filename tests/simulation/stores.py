@@ -79,7 +79,7 @@ class DirectReads(StoreReader):
         super().__init__(store.state, reader, None, lambda _call: None, lambda: None)
 
     @property
-    def reads(self) -> "DirectReads":
+    def reads(self) -> DirectReads:
         """Lets `digest` take this for a store. A field would be a cycle that keeps the read transaction open."""
         return self
 
@@ -87,7 +87,7 @@ class DirectReads(StoreReader):
 class WatchedStore(Store):
     """A store that reports every applied entry to the checks."""
 
-    def __init__(self, process: "Process", callbacks: Callbacks) -> None:
+    def __init__(self, process: Process, callbacks: Callbacks) -> None:
         self.process = process
         self.copied_index: int | None = None
         """The last entry of the newest snapshot made for other nodes. The log keeps the later entries for a while."""
@@ -252,7 +252,7 @@ class SnapshotThread:
     def __init__(self, *_arguments: object, **_options: object) -> None:
         self._process: Process = asyncio.get_running_loop().owner
 
-    def submit(self, work: Callable[[], Any]) -> "Future[Any]":
+    def submit(self, work: Callable[[], Any]) -> Future[Any]:
         """Run `work` after a random delay, or fail it at random."""
         future: Future[Any] = Future()
         world = self._process.world
@@ -283,14 +283,14 @@ class CopyThread(SnapshotThread):
 
     _busy_until = 0.0
 
-    def submit(self, work: Callable[[], Any]) -> "Future[Any]":
+    def submit(self, work: Callable[[], Any]) -> Future[Any]:
         future: Future[Any] = Future()
         world = self._process.world
         self._busy_until = max(self._busy_until, world.time.now) + world.random.uniform(0.001, 0.02)
         self._process.loop.call_later(self._busy_until - world.time.now, self._run, work, future)
         return future
 
-    def _run(self, work: Callable[[], Any], future: "Future[Any]") -> None:
+    def _run(self, work: Callable[[], Any], future: Future[Any]) -> None:
         world = self._process.world
         if self._process.is_stopping or not future.set_running_or_notify_cancel():
             return

@@ -33,7 +33,7 @@ class Users:
     They are active until `is_over` is set, and subscribers then receive the rest.
     """
 
-    def __init__(self, world: "Simulation") -> None:
+    def __init__(self, world: Simulation) -> None:
         self._world, self._random, self._profile = world, world.random, world.profile
         self.is_over = False
         self.dead_viewers: list[Client] = []
@@ -283,7 +283,7 @@ class Users:
                 await link.command("change.channels.move", channel=channel, to=donor.name)
 
     @staticmethod
-    def _is_served(channel: str, group: "Group") -> bool:
+    def _is_served(channel: str, group: Group) -> bool:
         leader = group.leader()
         if leader is None:
             return False

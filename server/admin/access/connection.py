@@ -109,7 +109,7 @@ class ClusterAddress:
     server_config: ServerConfig | None = field(default=None, repr=False)
     """The server whose credentials and TLS settings the command uses. This field is not an option."""
 
-    def with_defaults_of(self, config: ServerConfig) -> "ClusterAddress":
+    def with_defaults_of(self, config: ServerConfig) -> ClusterAddress:
         """Fill in what the options leave open, unless they select another cluster or another NATS server."""
         default = ClusterAddress()
         if self.server not in (default.server, config.printed_urls):
@@ -218,7 +218,7 @@ async def refuse_original(link: Link, cluster_id: str, timeout_s: float = REQUES
     """Raise OriginalServerError if the original serves this cluster ID. Ruling that out can take `timeout_s`."""
     try:
         reply = await request_once(link, Subjects(cluster_id).ping, ORIGINAL_PING, timeout_s)
-    except (TimeoutError, ServerError):
+    except TimeoutError, ServerError:
         return
     if CLIENT_REPLACED.encode() in reply:
         raise original.OriginalServerError(cluster_id)

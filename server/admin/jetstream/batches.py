@@ -33,7 +33,7 @@ class Subject:
     fields: dict[str, Any]
 
     @classmethod
-    def channel(cls, name: str) -> "Subject":
+    def channel(cls, name: str) -> Subject:
         return cls(name, {"channel": name})
 
 
@@ -52,7 +52,7 @@ class Outcome:
     is_failure: bool = False
 
     @classmethod
-    def of_error(cls, error: ServerError) -> "Outcome":
+    def of_error(cls, error: ServerError) -> Outcome:
         if isinstance(error, UnknownOutcomeError):
             return cls("unconfirmed", f"{error}. Run the command again", is_failure=True)
         return cls(REFUSED if isinstance(error, RefusedError) else "failed", str(error), is_failure=True)

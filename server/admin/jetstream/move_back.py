@@ -41,7 +41,7 @@ class MoveBack:
     position: ConsumerPosition
 
     @classmethod
-    async def prepare(cls, data: DataLink, durable: DurableInfo, options: MoveBackOptions) -> "MoveBack":
+    async def prepare(cls, data: DataLink, durable: DurableInfo, options: MoveBackOptions) -> MoveBack:
         request = FindConsumerPosition(
             channel=options.channel, id=durable.id, consumer=options.consumer, force=options.force
         )

@@ -52,7 +52,7 @@ class MoveDurableOptions:
     owner: str | None
     """The cluster group that had the channel before its durables were looked up, if any."""
 
-    def for_channel(self, channel: str, owner: str | None) -> "MoveDurableOptions":
+    def for_channel(self, channel: str, owner: str | None) -> MoveDurableOptions:
         subject = self.deliver_subject and self.deliver_subject.replace(CHANNEL_PLACEHOLDER, channel)
         return dataclasses.replace(self, channel=channel, owner=owner, deliver_subject=subject)
 

@@ -162,7 +162,7 @@ class MessageLines:
         if self._is_in_list:
             raise ServerError(f'the input was cut off: it ends at line {self._number - 1} without the closing "]"')
 
-    def _changed(self, reason: str) -> "ChangedInputError":
+    def _changed(self, reason: str) -> ChangedInputError:
         after = self._after
         advice = f". Omit the option, and list the messages with --from {after.sequence + 1}" if after.sequence else ""
         return ChangedInputError(f"{after.option} does not fit this input: {reason}{advice}")
@@ -227,7 +227,7 @@ class _IndentedObject:
 def _fields(line: str) -> dict[str, object] | None:
     try:
         fields = json.loads(line.removesuffix(","))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return fields if isinstance(fields, dict) else None
 

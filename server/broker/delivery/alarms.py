@@ -15,7 +15,7 @@ class Alarm:
 
     __slots__ = ("_action", "_alarms", "due_ns")
 
-    def __init__(self, alarms: "Alarms", action: Callable[[], None]) -> None:
+    def __init__(self, alarms: Alarms, action: Callable[[], None]) -> None:
         self.due_ns = NEVER_NS
         self._alarms = alarms
         self._action: Callable[[], None] | None = action

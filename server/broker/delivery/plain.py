@@ -88,7 +88,7 @@ class PlainDispatcher(Dispatcher):
         self.note_sent(self.context, [self], range(first, first + len(messages)), size)
 
     @staticmethod
-    def note_sent(context: DeliveryContext, dispatchers: "list[PlainDispatcher]", seqs: range, size: int) -> None:
+    def note_sent(context: DeliveryContext, dispatchers: list[PlainDispatcher], seqs: range, size: int) -> None:
         """Record each dispatcher's first delivery of `seqs`. Output the frames first, because a probe may follow."""
         first = seqs.start
         stop = seqs.stop

@@ -231,7 +231,7 @@ class QueueGroupDispatcher(Dispatcher):
             else:
                 return
 
-    def _move(self, seqs: "array[int]", successors: list[int], due_ns: int) -> None:
+    def _move(self, seqs: array[int], successors: list[int], due_ns: int) -> None:
         """Distribute the pending `seqs` among the slots `successors`, and schedule their redelivery for `due_ns`."""
         window = self.window
         holders = window.holders
@@ -249,7 +249,7 @@ class QueueGroupDispatcher(Dispatcher):
         window.moved.update(seqs[: bisect_right(seqs, window.reported_last)])
         self._schedule_reassigned(seqs, slots, due_ns)
 
-    def _schedule_reassigned(self, seqs: "array[int]", slots: "array[int]", due_ns: int) -> None:
+    def _schedule_reassigned(self, seqs: array[int], slots: array[int], due_ns: int) -> None:
         self.deadlines.add(due_ns, seqs, slots)
         self.alarm.set(due_ns)
         if self.redelivery.retries is not None:

@@ -16,13 +16,13 @@ LONG_AGO_NS: Final = -(2**62)
 class SubscriberDispatcher(Protocol):
     """The methods of `Dispatcher` that concern a single subscriber."""
 
-    def held(self, subscriber: "Subscriber") -> int:
+    def held(self, subscriber: Subscriber) -> int:
         """Return the number of the subscriber's pending messages."""
 
-    def in_flight(self, subscriber: "Subscriber", now_ns: int) -> int:
+    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
         """Return how many messages of a channel with `max_deliveries` the subscriber may still be processing."""
 
-    def reconsider(self, subscriber: "Subscriber") -> None:
+    def reconsider(self, subscriber: Subscriber) -> None:
         """Decide again whether to deliver to the subscriber, for example because its client is failing."""
 
 
@@ -36,7 +36,7 @@ class ClientContact:
     heartbeat_inbox: str
     limit_bytes: int
     """The most bytes that may be in transit to the client, or 0 if it is not paced (B465)."""
-    subscribers: "dict[int, Subscriber]" = field(default_factory=dict)
+    subscribers: dict[int, Subscriber] = field(default_factory=dict)
     failed_ns: int | None = None
     """The time since which the client is *failing*: it missed a probe or heartbeat, and has shown no sign of life."""
     answered_ns: int = LONG_AGO_NS
@@ -49,7 +49,7 @@ class ClientContact:
     """The serial number of the latest probe."""
     answers: int = 0
     """The number of probes that the client has answered."""
-    probe: "Probe | None" = None
+    probe: Probe | None = None
     """The outstanding probe, if any."""
     transit_bytes: int = 0
     """The size of the deliveries that are not known to have reached the client."""
@@ -61,7 +61,7 @@ class ClientContact:
     """The ID of the subscription whose delivery made `transit_bytes` reach the limit, or 0. Deliveries then wait."""
     confirmed_ns: int = LONG_AGO_NS
     """The time at which `transit_bytes` last fell."""
-    waiting: "dict[int, Subscriber]" = field(default_factory=dict)
+    waiting: dict[int, Subscriber] = field(default_factory=dict)
     """The subscribers to reconsider when the outstanding probe is answered or a congestion ends, by subscription ID."""
 
 
@@ -111,7 +111,7 @@ class Subscriber:
     """Deliveries before this time need not schedule a check for missing acks, as an earlier delivery's covers them."""
     frame_head: bytes = b""
     """The start of the PUB frame of each delivery, with the inbox and any reply subject."""
-    receipts: "Receipts | None" = None
+    receipts: Receipts | None = None
     """None unless deliveries carry a reply subject, on which NATS reports those that have no responders (B451)."""
     bounced_ns: int = LONG_AGO_NS
     """The time at which NATS last reported no responders for a delivery."""

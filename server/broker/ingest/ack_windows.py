@@ -172,7 +172,7 @@ class MemberWindow(AckWindow):
         channel: LiveChannel,
         subscription_id: int,
         max_in_flight: int,
-        group: "GroupWindow",
+        group: GroupWindow,
         slot: int,
     ) -> None:
         super().__init__(channel, subscription_id, max_in_flight, 0)

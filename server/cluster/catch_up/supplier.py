@@ -57,7 +57,7 @@ class _Call:
     number: int
     """The random number that the member has chosen for the call."""
     supply: CatchUpSource
-    answers: Generator[bytes, None, None]
+    answers: Generator[bytes]
     """The serialized replies. The generator reads the disk, so only the thread may advance or close it."""
     wanted: int = 0
     """The number of replies whose reading has been submitted to the thread. The call may have fewer."""
@@ -155,7 +155,7 @@ class Supplier:
         session.final = supply if is_needed_again else None
         return supply
 
-    def _send(self, member: Member, call: _Call, reading: "Future[bytes]") -> None:
+    def _send(self, member: Member, call: _Call, reading: Future[bytes]) -> None:
         """Send the reply that the thread has read, or a refusal with its error, unless the call has been dropped."""
         if member not in self._sessions or self._sessions[member].call is not call:
             return
@@ -198,7 +198,7 @@ def _refusal(error: BaseException) -> bytes:
     return pb.Answer(refusal=(str(error) or repr(error)).encode(errors="replace").decode()).SerializeToString()
 
 
-def _answers(supply: CatchUpSource, call: pb.Call, digests: DigestFile | None) -> Generator[bytes, None, None]:
+def _answers(supply: CatchUpSource, call: pb.Call, digests: DigestFile | None) -> Generator[bytes]:
     if call.topic == pb.Call.PARTS:
         yield from _parts(supply, call)
     elif call.topic in (pb.Call.CATALOG, pb.Call.RECORDS):

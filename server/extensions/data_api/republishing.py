@@ -193,7 +193,7 @@ class Republisher:
     """Republishes messages `next_seq` to `last_seq` of the channel `source` for one data API request."""
 
     port: BrokerPort
-    running: set["Republisher"]
+    running: set[Republisher]
     """All of this leader's unfinished copy and replay requests. Every instance shares this set."""
     source: Channel
     next_seq: int

@@ -51,12 +51,12 @@ class DurableIdentity:
     queue_group: str
 
     @classmethod
-    def of(cls, cluster: str, channel: str, durable: Subscription | QueueGroup) -> "DurableIdentity":
+    def of(cls, cluster: str, channel: str, durable: Subscription | QueueGroup) -> DurableIdentity:
         client, queue_group = ("", durable.name) if isinstance(durable, QueueGroup) else (durable.client_id, "")
         return cls(cluster, channel, client, durable.durable_name, queue_group)
 
     @classmethod
-    def read(cls, consumer: dict[str, Any]) -> "DurableIdentity | None":
+    def read(cls, consumer: dict[str, Any]) -> DurableIdentity | None:
         """Return the durable for which a consumer was created, or None if its metadata names none."""
         values = (metadata_of(consumer, f"stan_{key}") for key in cls.__match_args__)
         return cls(*values) if metadata_of(consumer, STATE) else None

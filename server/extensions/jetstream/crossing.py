@@ -56,7 +56,7 @@ class Crossing:
         """The owed messages that have been neither appended nor given up."""
         return tuple((max(first, self.next), last) for first, last in self.owed if last >= self.next)
 
-    def advanced(self, next_seq: int, given_up: Iterable[tuple[int, int]], stream_last: int) -> "Crossing":
+    def advanced(self, next_seq: int, given_up: Iterable[tuple[int, int]], stream_last: int) -> Crossing:
         """Return this crossing after the owed messages below `next_seq` have been appended or are in `given_up`."""
         return replace(
             self,
@@ -65,7 +65,7 @@ class Crossing:
             stream_last=max(self.stream_last, stream_last),
         )
 
-    def rewound(self, next_seq: int, stream_first: int) -> "Crossing":
+    def rewound(self, next_seq: int, stream_first: int) -> Crossing:
         """Return this crossing, open again, after JetStream has lost copies from the channel sequence `next_seq` on."""
         return replace(self, next=next_seq, stream_first=stream_first, stream_last=stream_first - 1, channel_last=0)
 

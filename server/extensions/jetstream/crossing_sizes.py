@@ -31,7 +31,7 @@ class Size(NamedTuple):
     """An upper bound, because that part can have any size. It is then all that the channel or stream stores."""
 
     @classmethod
-    def of(cls, sample: Chunk, count: int, stored_bytes: int) -> "Size":
+    def of(cls, sample: Chunk, count: int, stored_bytes: int) -> Size:
         estimate = math.ceil(sample.size * count / max(sample.messages, 1))
         is_cut = sample.messages < count and not _needs_more(sample.messages, sample.size, count)
         return cls(estimate, stored_bytes if is_cut else estimate)

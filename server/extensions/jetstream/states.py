@@ -74,7 +74,7 @@ class BridgeState(NamedTuple):
     interruptions: int = 0
     """How many of the latest failures in a row were lost consumers."""
 
-    def after(self, table: Table, event: BridgeEvent, reason: str = "") -> "BridgeState":
+    def after(self, table: Table, event: BridgeEvent, reason: str = "") -> BridgeState:
         if event is BridgeEvent.INTERRUPTED and self.failures:
             return BridgeState(table[self.stage][BridgeEvent.ERROR], reason, self.failures + 1, self.interruptions + 1)
         stage = table[self.stage][event]

@@ -25,13 +25,13 @@ class Losses:
     ranges: Ranges = ()
     """The first and last sequence of the most recent ranges of lost messages, oldest first."""
 
-    def plus(self, first: int, last: int) -> "Losses":
+    def plus(self, first: int, last: int) -> Losses:
         count, ranges = self.count + last - first + 1, self.ranges
         if ranges and ranges[-1][1] == first - 1:
             first, ranges = ranges[-1][0], ranges[:-1]
         return Losses(count, (*ranges, (first, last))[-SHOWN_RANGES_MAX:])
 
-    def before(self, seq: int) -> "Losses":
+    def before(self, seq: int) -> Losses:
         ranges = tuple((first, min(last, seq - 1)) for first, last in self.ranges if first < seq)
         return Losses(self.count - count_of(self.ranges) + count_of(ranges), ranges)
 

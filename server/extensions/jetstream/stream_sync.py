@@ -63,7 +63,7 @@ class SyncPolicy:
         can_sync = interval_ns > 0 and Identity.of(options) == Identity() and sys.platform != "win32"
         return cls(directory if can_sync else None, interval_ns)
 
-    def for_stream(self, config: dict[str, Any]) -> "SyncPolicy":
+    def for_stream(self, config: dict[str, Any]) -> SyncPolicy:
         if config.get("persist_mode") == "async":  # which overrides `sync_interval: always`
             return SyncPolicy(None, self.interval_ns or DEFAULT_INTERVAL_NS)
         return SyncPolicy(None, self.interval_ns) if config.get("storage") == "memory" else self

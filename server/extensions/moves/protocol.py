@@ -27,7 +27,7 @@ class MoveId(NamedTuple):
     attempt: int
 
     @classmethod
-    def of(cls, move: pb.Move) -> "MoveId":
+    def of(cls, move: pb.Move) -> MoveId:
         return cls(move.channel, move.epoch, move.donor, move.recipient, move.attempt)
 
     def message(self) -> pb.Move:

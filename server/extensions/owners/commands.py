@@ -44,7 +44,7 @@ def _begin_assignment(owners: Owners, request: PlanAssignment | AssignChannel, d
             done(await _assign(owners, name, is_planned=not isinstance(request, AssignChannel)))
         except RequestError as error:
             done(refusal_of(error))
-        except (TimeoutError, NatsUnavailableError):
+        except TimeoutError, NatsUnavailableError:
             done(Refusal("the leader of another cluster group does not respond, and may serve the channel: try again"))
 
     owners.port.shell.start(run, f"Assigning channel {quote(name)}", retry_s=None)

@@ -40,7 +40,7 @@ class Searches:
         try:
             async with asyncio.timeout(TIMEOUT_S), self._lock:
                 document = await self._step(routes.parameters(query), text_hex)
-        except (TimeoutError, StoreError):  # its text can name files or database statements
+        except TimeoutError, StoreError:  # its text can name files or database statements
             document = {"error": "The store does not respond, or is busy with other searches."}
         return EndpointResponse(HTTPStatus.OK, "application/json", [json.dumps(document)], HEADERS)
 

@@ -45,7 +45,7 @@ class _Track:
     oldest_seen_s: float
     """The time of the first sample that had the message which is now the oldest."""
     was_trimmed: bool = False
-    changes: "array[float] | None" = None
+    changes: array[float] | None = None
     """The growth, the new bytes and the new messages of each interval, oldest first. None stands for all zeros."""
 
 

@@ -105,7 +105,7 @@ class MonitoringServer:
             await self._validate_and_route(exchange)
         except QueryError as error:  # a lazily generated body may raise it before its first text
             await exchange.send_text(error.status, str(error))
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             raise
         except Exception as error:  # top level of the request
             logger.exception("monitoring request failed: path=%s", exchange.request.target.partition("?")[0])

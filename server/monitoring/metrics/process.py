@@ -79,6 +79,6 @@ def _resident_bytes(memory: Path, *, peak: int, platform: str) -> int:
     """Read the resident size from the statm file, or fall back to `peak` (bytes on macOS, KiB elsewhere)."""
     try:
         pages = int(memory.read_text(encoding="ascii").split()[1])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return peak if platform == "darwin" else peak * 1024
     return pages * mmap.PAGESIZE

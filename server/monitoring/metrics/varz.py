@@ -88,6 +88,6 @@ def _document(response: bytes) -> Mapping[str, object] | None:
         return None
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return document if isinstance(document, dict) else None

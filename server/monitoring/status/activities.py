@@ -28,7 +28,7 @@ class Activities:
         findings: Mapping[int, WaitingMessages],
         default: str | None,
         rates: Callable[[int], Activity],
-    ) -> "Activities":
+    ) -> Activities:
         """`findings` has the kinds in `STATES`, by consumer ID. `default` is the problem of all other consumers."""
 
         def problem(key: int) -> str | None:

@@ -74,7 +74,7 @@ class ConsumerSample(NamedTuple):
     """The messages that were sent, and are no longer pending."""
     published: int
 
-    def progress_since(self, before: "ConsumerSample") -> int:
+    def progress_since(self, before: ConsumerSample) -> int:
         """Count the acks of pending messages. A repeat settles nothing, and a skip or a dead letter is not an ack."""
         return max(min(self.acks - before.acks, self.settled - before.settled), 0)
 

@@ -46,7 +46,7 @@ def parse_ports(text: str, logged_port: int) -> ChildPorts | None:
         urls = json.loads(text)
         client = urlsplit(urls["nats"][0]).port if urls.get("nats") else logged_port
         http = urlsplit(urls["monitoring"][0]).port if urls.get("monitoring") else 0
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
     return ChildPorts(client, http or 0) if client else None
 
@@ -67,7 +67,7 @@ def cpu_s(pid: int) -> float:
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0.0
 
 

@@ -61,7 +61,7 @@ class FtLease:
     """
 
     raft: RaftNode
-    ft_group: "FtGroup"
+    ft_group: FtGroup
 
     def check_lease(self) -> bool:
         return self.raft.check_lease() and self.ft_group.is_certain
@@ -71,7 +71,7 @@ class FtLease:
 class _Timer:
     """A timer that can be cancelled even after it became due during a suspension."""
 
-    pending: "dict[_Timer, asyncio.TimerHandle]"
+    pending: dict[_Timer, asyncio.TimerHandle]
     """The shell's table of timers. A timer's callback runs only if the timer is still in it."""
 
     def cancel(self) -> None:
@@ -352,7 +352,7 @@ class LeaderShell:
                 step = partial(coroutine.send, None)
                 error = None
 
-    def _await_turn(self) -> Generator[Any, None, None]:
+    def _await_turn(self) -> Generator[Any]:
         """Wait until the work that is already held has run and the lease is valid."""
         is_behind = bool(self._held)
         while self.is_stopping or is_behind or not self.confirm():

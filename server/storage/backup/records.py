@@ -39,7 +39,7 @@ def decode_start(start: bytes) -> int | None:
     """Return the size of the store from the first bytes of the data, or None if they are damaged."""
     try:
         (store_bytes,) = _STORE_SIZE.unpack(unseal(b"", start[len(START_MAGIC) : _START_BYTES], "backup"))
-    except (CorruptionError, struct.error):
+    except CorruptionError, struct.error:
         return None
     return int(store_bytes)
 

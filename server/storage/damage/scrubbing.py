@@ -225,7 +225,7 @@ class Scrubber:
             self.history, self.position, self.damages = decode_state(self._path.read_bytes())
         except FileNotFoundError:
             pass
-        except (CorruptionError, OSError, TypeError, ValueError):  # a power cut can leave the file incomplete
+        except CorruptionError, OSError, TypeError, ValueError:  # a power cut can leave the file incomplete
             logger.info("the results of earlier scrubs cannot be read, so the store will be checked again")
 
     def _write(self, content: bytes, *, is_synced: bool) -> None:

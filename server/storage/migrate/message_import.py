@@ -117,7 +117,7 @@ def copy_ahead(source: OriginalData, target: ImportTarget, progress: Progress) -
                 for offset in _copy_file(source, reader, path, target):
                     progress(done + offset, source.total_bytes)
                 done += path.stat().st_size
-            except (CorruptionError, FileNotFoundError):  # the takeover reads the rest, and reports real damage
+            except CorruptionError, FileNotFoundError:  # the takeover reads the rest, and reports real damage
                 if reader.next_seq:
                     break
     _check_key(key, readers)

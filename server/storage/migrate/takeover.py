@@ -339,7 +339,7 @@ def _staged(
             with closing(target):
                 yield target, identity
             sync_directory(staging)
-        except (DataError, StoreError, OSError):
+        except DataError, StoreError, OSError:
             if reopened is None:
                 shutil.rmtree(staging, ignore_errors=True)
             raise

@@ -143,9 +143,7 @@ def check_block_items(
     return key_ids
 
 
-def _read_blocks(
-    environment: Environment, advance: Callable[[int], None]
-) -> Generator[tuple[bytes, bytes], None, None]:
+def _read_blocks(environment: Environment, advance: Callable[[int], None]) -> Generator[tuple[bytes, bytes]]:
     handle, key = environment.handle, b""
     while True:
         with handle.begin() as transaction:

@@ -142,7 +142,7 @@ class CommitReader:
         first_seq, data = self._through_cursor(self.environment.view(), channel_id, seq, needs_payloads=False)
         return first_seq, block.lengths(data).tolist()
 
-    def lengths(self, channel_id: int, need: NeededLengths) -> "array[int]":
+    def lengths(self, channel_id: int, need: NeededLengths) -> array[int]:
         """Return the message sizes that `need` asks for, or fewer if a block is damaged."""
         lengths = array(block.LENGTH_CODE)
         with suppress(DamagedBlockError):
@@ -155,7 +155,7 @@ class CommitReader:
                 need = need.after(len(sizes), sum(sizes))
         return lengths
 
-    def intact_lengths(self, channel_id: int, need: NeededLengths, *, may_wait: bool) -> "array[int]":
+    def intact_lengths(self, channel_id: int, need: NeededLengths, *, may_wait: bool) -> array[int]:
         """Return the sizes of consecutive messages from the start of `need`. They may not be enough to meet it."""
         tree, keyring = self.messages, self.environment.keyring
         lengths = array(block.LENGTH_CODE)
@@ -190,7 +190,7 @@ class CommitReader:
         return int(first_seq)
 
     def _through_cursor(
-        self, transaction: "lmdb.Transaction[memoryview]", channel_id: int, seq: int, *, needs_payloads: bool = True
+        self, transaction: lmdb.Transaction[memoryview], channel_id: int, seq: int, *, needs_payloads: bool = True
     ) -> tuple[int, bytes]:
         """Return the block that contains `seq`, after its first sequence, or raise DamagedBlockError.
 

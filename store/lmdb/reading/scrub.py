@@ -45,7 +45,7 @@ class ScrubPosition(NamedTuple):
     """The end of the key's channel when the pass reached it, or 0. The pass stops there, or it might never catch up."""
 
     @classmethod
-    def of_message(cls, channel_id: int, seq: int, last_seq: int = 0) -> "ScrubPosition":
+    def of_message(cls, channel_id: int, seq: int, last_seq: int = 0) -> ScrubPosition:
         return cls(_TREES.index(layout.MESSAGES), layout.MESSAGE_KEY.pack(channel_id, seq), last_seq)
 
 

@@ -50,7 +50,7 @@ class Tree:
     def __init__(
         self,
         environment: Environment,
-        transaction: "lmdb.Transaction[memoryview] | lmdb.Transaction[bytes]",
+        transaction: lmdb.Transaction[memoryview] | lmdb.Transaction[bytes],
         name: bytes = layout.MESSAGES,
     ) -> None:
         self._file = environment.file

@@ -146,7 +146,7 @@ def _reading(
 
 
 @contextmanager
-def _opened(directory: Path, user: Owner | None) -> "Iterator[Environment]":
+def _opened(directory: Path, user: Owner | None) -> Iterator[Environment]:
     data_path = str(directory / DATA_FILE)
     with translate_errors(data_path), _open_shared(directory, user) as handle:
         meta = handle.open_db(layout.META, create=False)

@@ -33,7 +33,7 @@ class SequentialCopy:
     `environment.file` must be set if, and only if, the file has a known page layout.
     """
 
-    def __init__(self, environment: Environment, transaction: "lmdb.Transaction[memoryview]") -> None:
+    def __init__(self, environment: Environment, transaction: lmdb.Transaction[memoryview]) -> None:
         """Verify and load everything except the messages."""
         self._environment = environment
         self._transaction = transaction
@@ -72,7 +72,7 @@ class SequentialCopy:
 class _CheckedWalk:
     """One pass over the database `name`, which checks each of its pages."""
 
-    def __init__(self, environment: Environment, transaction: "lmdb.Transaction[memoryview]", name: bytes) -> None:
+    def __init__(self, environment: Environment, transaction: lmdb.Transaction[memoryview], name: bytes) -> None:
         assert environment.file is not None
         self._file = environment.file
         self._path = environment.data_path

@@ -56,7 +56,7 @@ class PageSearch:
         self._is_timed = free_bytes >= TIMED_MIN_BYTES
         self.needs_small_blocks = self._is_timed and monotonic() < self._retry_at_s
 
-    def put(self, cursor: "lmdb.Cursor[memoryview]", key: bytes, value: bytes | memoryview) -> None:
+    def put(self, cursor: lmdb.Cursor[memoryview], key: bytes, value: bytes | memoryview) -> None:
         if not self._is_timed:
             cursor.put(key, value)
             return

@@ -44,7 +44,7 @@ class Deletions:
     def add(self, ends: Iterable[Place]) -> None:
         self.first_seqs.update(ends)
 
-    def step(self, tree: Tree, cursor: "lmdb.Cursor[memoryview]", budget: int) -> tuple[list[bytes], list[int]]:
+    def step(self, tree: Tree, cursor: lmdb.Cursor[memoryview], budget: int) -> tuple[list[bytes], list[int]]:
         """Delete up to `budget` blocks. Return their keys, and the IDs of the finished channels."""
         deleted: list[bytes] = []
         finished: list[int] = []
@@ -64,19 +64,19 @@ class Deletions:
         self.is_behind = bool(self.first_seqs)
 
 
-def _is_in_oldest_block(cursor: "lmdb.Cursor[memoryview]", end: Place) -> bool:
+def _is_in_oldest_block(cursor: lmdb.Cursor[memoryview], end: Place) -> bool:
     """Return whether the channel's second block begins after `end`. That is the usual case, and cheap to find."""
     pack = layout.MESSAGE_KEY.pack
     has_second = cursor.set_range(pack(end[0], 0)) and cursor.next()
     return has_second and pack(*end) < bytes(cursor.key()) <= pack(end[0], SEQ_MAX)
 
 
-def delete_channels(tree: Tree, cursor: "lmdb.Cursor[memoryview]", ends: list[Place]) -> list[bytes]:
+def delete_channels(tree: Tree, cursor: lmdb.Cursor[memoryview], ends: list[Place]) -> list[bytes]:
     """Delete all blocks of deleted channels at once. A repair would recreate a channel from any that remained."""
     return [key for end in ends for key in _delete_unread(tree, cursor, end)]
 
 
-def _delete_unread(tree: Tree, cursor: "lmdb.Cursor[memoryview]", end: Place, most: int | None = None) -> list[bytes]:
+def _delete_unread(tree: Tree, cursor: lmdb.Cursor[memoryview], end: Place, most: int | None = None) -> list[bytes]:
     """Delete up to `most` of the dead blocks in `tree`, and read only their first pages if they are intact."""
     deleted: list[bytes] = []
     end_key = layout.MESSAGE_KEY.pack(*end)
@@ -96,7 +96,7 @@ def _delete_unread(tree: Tree, cursor: "lmdb.Cursor[memoryview]", end: Place, mo
     return deleted + delete_below(cursor, [end])
 
 
-def delete_below(cursor: "lmdb.Cursor[memoryview]", ends: list[Place]) -> list[bytes]:
+def delete_below(cursor: lmdb.Cursor[memoryview], ends: list[Place]) -> list[bytes]:
     deleted = []
     for end in ends:
         end_key = layout.MESSAGE_KEY.pack(*end)
@@ -113,7 +113,7 @@ def delete_below(cursor: "lmdb.Cursor[memoryview]", ends: list[Place]) -> list[b
 
 def delete_around_damage(
     environment: Environment,
-    transaction: "lmdb.Transaction[memoryview]",
+    transaction: lmdb.Transaction[memoryview],
     ends: list[Place],
     uncommitted: list[tuple[bytes, bytes | memoryview]],
 ) -> list[bytes]:

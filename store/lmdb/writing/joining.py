@@ -66,7 +66,7 @@ class BlockWriter:
 
     def __init__(
         self,
-        cursor: "lmdb.Cursor[memoryview]",
+        cursor: lmdb.Cursor[memoryview],
         tree: Tree,
         environment: Environment,
         ends: dict[int, SmallEnd],

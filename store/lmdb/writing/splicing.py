@@ -15,9 +15,7 @@ from store.lmdb.environment import Environment
 from store.machine.state import Splice
 
 
-def write_splices(
-    cursor: "lmdb.Cursor[memoryview]", splices: Iterable[Splice], environment: Environment
-) -> list[bytes]:
+def write_splices(cursor: lmdb.Cursor[memoryview], splices: Iterable[Splice], environment: Environment) -> list[bytes]:
     """Return the keys that were stored or deleted."""
     keys = []
     for channel_id, seqs, data in splices:
@@ -28,13 +26,13 @@ def write_splices(
     return keys
 
 
-def _put(cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int, data: bytes, environment: Environment) -> bytes:
+def _put(cursor: lmdb.Cursor[memoryview], channel_id: int, seq: int, data: bytes, environment: Environment) -> bytes:
     key = layout.MESSAGE_KEY.pack(channel_id, seq)
     cursor.put(key, environment.to_stored(key, data))
     return key
 
 
-def _clear(cursor: "lmdb.Cursor[memoryview]", channel_id: int, seqs: range, environment: Environment) -> list[bytes]:
+def _clear(cursor: lmdb.Cursor[memoryview], channel_id: int, seqs: range, environment: Environment) -> list[bytes]:
     """Delete the messages `seqs`. Each node has its own block boundaries, so a block can extend beyond either end."""
     keys: list[bytes] = []
     while True:

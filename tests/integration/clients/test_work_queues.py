@@ -94,7 +94,7 @@ class Standbys:
     active: RawSubscription
 
     @classmethod
-    async def create(cls, clients: Clients, cluster_id: str = "test-cluster") -> "Standbys":
+    async def create(cls, clients: Clients, cluster_id: str = "test-cluster") -> Standbys:
         hung, client = await clients.connect(cluster_id=cluster_id), await clients.connect(cluster_id=cluster_id)
         oldest = await join(hung, "jobs", durable_name="d", ack_wait_s=1)
         active = await join(client, "jobs", durable_name="d", ack_wait_s=3600)

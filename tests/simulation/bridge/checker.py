@@ -86,7 +86,7 @@ class Timeline:
     named: frozenset[bytes] = frozenset()
     """The payloads that a status has named as lost."""
 
-    def copy(self) -> "Timeline":
+    def copy(self) -> Timeline:
         return replace(self, messages=list(self.messages))
 
     def current(self) -> list[Message]:

@@ -70,7 +70,7 @@ class RotProcess(Process):
 class RotGroup(Group):
     """A cluster whose nodes have real data directories, and scrub them often."""
 
-    def __init__(self, world: "Simulation", name: str, node_count: int) -> None:
+    def __init__(self, world: Simulation, name: str, node_count: int) -> None:
         super().__init__(world, name, node_count)
         self.checks = RotChecks(self)
         self._logs = world.new_directory()
@@ -86,7 +86,7 @@ class RotGroup(Group):
             RotProcess(self, host).note("starts")
 
 
-def _in_thread(work: Callable[..., Any], *arguments: object, **options: object) -> "Future[Any]":
+def _in_thread(work: Callable[..., Any], *arguments: object, **options: object) -> Future[Any]:
     future: Future[Any] = Future()
     future.set_running_or_notify_cancel()
 

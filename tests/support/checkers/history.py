@@ -142,7 +142,7 @@ class Requested:
     def is_delay(self) -> bool:
         return self.action == "nak" and self.due_ns > self.at_ns
 
-    def may_override(self, other: "Requested") -> bool:
+    def may_override(self, other: Requested) -> bool:
         """Whether the server may keep this due time instead of the other. `in_progress` never ends a delay (B461)."""
         if "in_progress" in (self.action, other.action) and (self.is_delay or other.is_delay):
             return self.is_delay
@@ -222,7 +222,7 @@ class Calm:
     """The start and end of each disturbed period in monotonic nanoseconds, sorted and without overlap."""
 
     @classmethod
-    def except_for(cls, spans: Iterable[tuple[int, int]], *, before_ns: int, after_ns: int) -> "Calm":
+    def except_for(cls, spans: Iterable[tuple[int, int]], *, before_ns: int, after_ns: int) -> Calm:
         """Build the calm periods from disturbed spans. Each span is widened for in-flight work and for settling."""
         merged: list[tuple[int, int]] = []
         for start, end in sorted((start - before_ns, end + after_ns) for start, end in spans):

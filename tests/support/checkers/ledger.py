@@ -22,7 +22,7 @@ class Numbers:
     def __len__(self) -> int:
         return sum(map(len, self.ranges()))
 
-    def __sub__(self, other: "Numbers") -> "Numbers":
+    def __sub__(self, other: Numbers) -> Numbers:
         return Numbers(part for numbers in self.ranges() for part in other.split(numbers)[1])
 
     def __str__(self) -> str:
@@ -30,7 +30,7 @@ class Numbers:
         return ", ".join(texts[:SHOWN_RANGES]) + (", …" if len(texts) > SHOWN_RANGES else "")
 
     def ranges(self) -> list[range]:
-        return list(map(range, self._edges[::2], self._edges[1::2]))
+        return list(map(range, self._edges[::2], self._edges[1::2], strict=True))
 
     def add(self, numbers: range) -> None:
         low, high = bisect_left(self._edges, numbers.start), bisect_right(self._edges, numbers.stop)

@@ -72,7 +72,7 @@ async def answered(request: Callable[[], Awaitable[T]]) -> T:
             except ConnectionRefusedError as error:
                 if NOT_LEADER not in str(error):
                     raise
-            except (TimeoutError, NoRespondersError):
+            except TimeoutError, NoRespondersError:
                 pass
             await asyncio.sleep(0.2)
 

@@ -25,7 +25,7 @@ class Call:
 
     def __init__(
         self,
-        loop: "MovedLoop | None",
+        loop: MovedLoop | None,
         callback: Callable[..., object],
         args: tuple[object, ...],
         context: Context | None = None,

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from tests.support.cluster.rounds import RoundResult, RoundSettings
 
 
-def repeat_command(settings: "RoundSettings") -> str:
+def repeat_command(settings: RoundSettings) -> str:
     """Return the command that repeats a round with the same faults."""
     return (
         f"python tools/cluster_campaign.py --rounds 1 --seed {settings.seed} --classes {settings.label} "
@@ -23,7 +23,7 @@ def repeat_command(settings: "RoundSettings") -> str:
 
 
 def keep(
-    parent: Path, nodes: Iterable[Node], load: Load, result: "RoundResult", timeline: Sequence[tuple[int, str]]
+    parent: Path, nodes: Iterable[Node], load: Load, result: RoundResult, timeline: Sequence[tuple[int, str]]
 ) -> Path:
     """Save the round in a new directory and return its path. The servers are stopped. Times are monotonic seconds."""
     settings = result.settings

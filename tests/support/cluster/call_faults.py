@@ -61,6 +61,6 @@ def _is_traced(pid: int) -> bool:
     """Whether every thread of a process has a tracer, or the process has exited."""
     try:
         statuses = [(task / "status").read_text() for task in Path(f"/proc/{pid}/task").iterdir()]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
     return not any("TracerPid:\t0\n" in status for status in statuses)

@@ -42,7 +42,7 @@ class Cluster(ClusterBase[Node]):
         names: Sequence[str] = NODES,
         settings: NodeSettings | None = None,
         *,
-        beside: "Cluster | None" = None,
+        beside: Cluster | None = None,
         own_disks: Mapping[str, Disk] | None = None,
     ) -> None:
         self.settings = settings or NodeSettings(clustered=len(names) > 1)

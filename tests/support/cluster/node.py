@@ -72,7 +72,7 @@ class Node:
         disk: Disk,
         directory: Path,
         settings: NodeSettings,
-        beside: "Node | None" = None,
+        beside: Node | None = None,
     ) -> None:
         self.name = place.node
         self.node_id = place.node
@@ -224,7 +224,7 @@ class Node:
             shutil.rmtree(directory, ignore_errors=True)
         self.is_damaged = False
 
-    def swap_directories(self, other: "Node") -> None:
+    def swap_directories(self, other: Node) -> None:
         """Swap the files, and therefore the node IDs, of two stopped nodes (O405)."""
         assert not self.server.is_running
         assert not other.server.is_running

@@ -39,7 +39,7 @@ class Reads:
     bytes: int
     operations: int
 
-    def __sub__(self, earlier: "Reads") -> "Reads":
+    def __sub__(self, earlier: Reads) -> Reads:
         return Reads(self.bytes - earlier.bytes, self.operations - earlier.operations)
 
 

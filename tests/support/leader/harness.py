@@ -214,7 +214,7 @@ class FakeLog:
 class Client:
     """A manually driven STAN client. Each method immediately feeds one message to the server."""
 
-    def __init__(self, leader: "Leader", client_id: str, inbox: str = "") -> None:
+    def __init__(self, leader: Leader, client_id: str, inbox: str = "") -> None:
         self.leader = leader
         self.client_id = client_id
         self.conn_id = f"conn-{client_id}{inbox}".encode()
@@ -366,7 +366,7 @@ class Leader:
         self.unreadable: list[int] = []
         """The times at which the store failed to read a message."""
 
-    def begin(self) -> "Leader":
+    def begin(self) -> Leader:
         """Build a leadership, and run its startup until it serves clients."""
         self.build()
         self.loop.run_task(self.leadership.begin())
@@ -431,7 +431,7 @@ class Leader:
         self.log.is_leader = True
         self.begin()
 
-    def begun(self) -> "asyncio.Task[None]":
+    def begun(self) -> asyncio.Task[None]:
         """Start a new leadership, run it up to its first wait, and return its task."""
         task = asyncio.Task(self.build().begin(), loop=self.loop)
         self.loop.run()

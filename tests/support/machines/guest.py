@@ -71,7 +71,7 @@ wait # this shell remains process 1, and reaps orphans
 class GuestProcess:
     """A shell command that runs in a guest. Its output is collected on the host, and so survives a power cut."""
 
-    def __init__(self, guest: "Guest", connection: socket.socket, command: str) -> None:
+    def __init__(self, guest: Guest, connection: socket.socket, command: str) -> None:
         self.guest = guest
         self.command = command
         self._connection = connection

@@ -53,7 +53,7 @@ class Plan:
     episodes: tuple[Episode, ...]
 
     @classmethod
-    def draw(cls, seed: int, episode_count: int, version: str = "") -> "Plan":
+    def draw(cls, seed: int, episode_count: int, version: str = "") -> Plan:
         """Draw the plan of a seed. Unless `version` is given, consecutive seeds cycle through the NFS versions."""
         chance, version = random.Random(seed), version or VERSIONS[seed % len(VERSIONS)]
         interval_s = chance.choice(COMPACT_INTERVALS_S)

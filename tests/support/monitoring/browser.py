@@ -85,7 +85,7 @@ class Browser:
 
     async def open(
         self, url: str, *, width: int = 1280, height: int = 900, features: Mapping[str, str] | None = None
-    ) -> "Page":
+    ) -> Page:
         """Open `url` in the only tab. `features` sets media features, such as prefers-color-scheme."""
         if self._page is None:  # a new tab for each page would cost a second of CPU time
             async with self._session.put(f"http://{self._address}/json/new?about:blank") as answer:

@@ -118,7 +118,7 @@ class OriginalStore:
         """Append the record of a client's removal."""
         return self._append("clients.dat", DELETE_CLIENT, protobuf(client_id))
 
-    def channel(self, name: str) -> "OriginalChannel":
+    def channel(self, name: str) -> OriginalChannel:
         """Return the channel, creating it if necessary."""
         return OriginalChannel(self, name)
 

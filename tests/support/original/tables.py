@@ -187,7 +187,7 @@ class OriginalTables:
         proto = protobuf(client_id, heartbeat_inbox, conn_id, 1, 5, 3)
         return self.insert("Clients", {"id": client_id, "hbinbox": heartbeat_inbox, "proto": proto})
 
-    def channel(self, name: str) -> "OriginalRows":
+    def channel(self, name: str) -> OriginalRows:
         """Insert the row of a new channel, and return a builder for its contents."""
         number = self._channel_ids[name] = len(self._channel_ids) + 1
         self.insert("Channels", {"id": number, "name": name})

@@ -225,7 +225,7 @@ class LoggedProcess:
     def _from_proc(self, look: Callable[[Path], int]) -> int:
         try:
             return look(Path(f"/proc/{self.pid}")) if self.is_running else 0
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return 0  # it has just exited
 
 

@@ -48,7 +48,7 @@ class WarmProcess:
         stdin: int = subprocess.DEVNULL,
         stdout: int = subprocess.PIPE,
         stderr: int = subprocess.STDOUT,
-        host: "Host | None" = None,
+        host: Host | None = None,
     ) -> None:
         host = host or host_for(SERVER)
         variables = {**(os.environ if environment is None else environment), **host.variables}

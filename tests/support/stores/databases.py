@@ -105,7 +105,7 @@ class DatabaseServer:
         while True:
             try:
                 return self.ping()
-            except (psycopg.Error, pymysql.err.Error):
+            except psycopg.Error, pymysql.err.Error:
                 if self._process.poll() is not None or time.monotonic() > deadline:
                     raise RuntimeError(f"{self.programs[0]} does not start: {log.read_text()[-2000:]}") from None
             threading.Event().wait(_POLL_S)
@@ -164,7 +164,7 @@ class DatabaseServer:
         output, _ = process.communicate(timeout=START_TIMEOUT_S)
         assert process.returncode == 0, output.decode()
 
-    def _popen(self, command: list[str], stdout: object) -> "subprocess.Popen[bytes]":
+    def _popen(self, command: list[str], stdout: object) -> subprocess.Popen[bytes]:
         """Start a process under an account that the program accepts. It never outlives the test process."""
         account = ["--reuid", self.account, "--regid", self.account, "--clear-groups"] if os.geteuid() == 0 else []
         return subprocess.Popen(
@@ -203,7 +203,7 @@ def _is_stopped(task: Path) -> bool:
     """Whether the thread is stopped, or has ended."""
     try:
         return (task / "stat").read_text(encoding="ascii").rpartition(")")[2].split()[0] in "TZX"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 
@@ -247,7 +247,7 @@ class PostgresServer(DatabaseServer):
             )
         return f"host={HOST} port={self.port} user={USER} password={PASSWORD} dbname={name} sslmode=disable"
 
-    def follow(self, other: "PostgresServer") -> None:
+    def follow(self, other: PostgresServer) -> None:
         """Restart as a standby of the other server."""
         signal_file = self.folder / "data" / "standby.signal"
         signal_file.touch()
@@ -260,7 +260,7 @@ class PostgresServer(DatabaseServer):
         """The address at which a standby connects to this server."""
         return make_conninfo("", host=HOST, port=self.port, user=USER, password=PASSWORD)
 
-    def _connect(self, database: str) -> "psycopg.Connection[tuple[object, ...]]":
+    def _connect(self, database: str) -> psycopg.Connection[tuple[object, ...]]:
         return psycopg.connect(
             host=HOST, port=self.port, user=USER, password=PASSWORD, dbname=database, autocommit=True, connect_timeout=5
         )
@@ -403,7 +403,7 @@ class MariaServer(DatabaseServer):
                     cursor.execute(statement)
         return f"{USER}:{PASSWORD}@tcp({HOST}:{self.port})/{name}"
 
-    def _connect(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
+    def _connect(self) -> pymysql.Connection[pymysql.cursors.Cursor]:
         return pymysql.connect(
             host=HOST, port=self.port, user="root", ssl_disabled=True, connect_timeout=5, read_timeout=30
         )

@@ -160,7 +160,7 @@ class Host:
         while not condition():
             self.posted.get(timeout=DEADLINE_S)()
 
-    def open(self, directory: "Path | Tables | None", **options: object) -> Store:
+    def open(self, directory: Path | Tables | None, **options: object) -> Store:
         """Open a FILE or SQL store, or a MEMORY store if `directory` is None, that posts its callbacks here."""
         arguments = {**IDENTITY, **options}
         if not isinstance(directory, Path | None):
@@ -179,7 +179,7 @@ class Host:
 
 
 @contextmanager
-def opened(directory: "Path | Tables | None", **options: object):
+def opened(directory: Path | Tables | None, **options: object):
     """Yield a store and its host, and close the store afterwards."""
     host = Host()
     store = host.open(directory, **options)

@@ -63,7 +63,7 @@ LASTING = ("FILE", *slow(DRIVERS))
 """Kinds of stores that survive a restart."""
 
 
-def place_for(kind: str, directory: Path) -> "Path | Tables | None":
+def place_for(kind: str, directory: Path) -> Path | Tables | None:
     """Return the location for a store of this kind: `directory`, a new database, or none for MEMORY."""
     if kind in DRIVERS:
         return Tables(kind, created(kind))

@@ -56,7 +56,7 @@ class Node(ServerProcess):
         """Return the document of a monitoring endpoint, or an empty one while the server cannot provide it."""
         try:
             return page(f"{self.monitoring_url}/streaming/{endpoint}")
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             return {}
 
     @property
@@ -161,7 +161,7 @@ class Site:
         """Whether the original's log on some node begins with a snapshot."""
         return any(list(home.glob("log/*/snapshots/*/state.bin")) for home in self.homes.values())
 
-    def copy(self, name: str, target: "Site") -> None:
+    def copy(self, name: str, target: Site) -> None:
         """Give `target` a copy of a stopped node's directories."""
         shutil.copytree(self.homes[name], target.homes[name])
 

@@ -132,7 +132,7 @@ class ScriptedServer:
             self.changes.tell()
             if not self.closes_after_pong:
                 await session.serve()
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             pass  # the client may disconnect at any time
         finally:
             writer.close()

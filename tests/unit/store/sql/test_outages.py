@@ -168,7 +168,7 @@ class Endless(list[tuple[int, int]]):
         super().__init__((1, seq) for seq in range(100))
         self.is_read, self.is_over = threading.Event(), threading.Event()
 
-    def __getitem__(self, _part: object) -> "Endless":  # type: ignore[override]
+    def __getitem__(self, _part: object) -> Endless:  # type: ignore[override]
         return self
 
     def __iter__(self) -> Iterator[tuple[int, int]]:

@@ -73,7 +73,7 @@ async def begun(
 
 
 @asynccontextmanager
-async def listening(nats: NatsProcess) -> AsyncIterator[tuple[RawNats, "asyncio.Queue[NatsMessage]"]]:
+async def listening(nats: NatsProcess) -> AsyncIterator[tuple[RawNats, asyncio.Queue[NatsMessage]]]:
     """Yield a third-party connection, and a queue of the channel lists that it receives."""
     questions: asyncio.Queue[NatsMessage] = asyncio.Queue()
     async with await RawNats.connect(nats.url) as connection:

@@ -34,10 +34,10 @@ class Group(NamedTuple):
     def is_owner(self) -> bool:
         return (self.record.home or GROUPS[0]) == self.name
 
-    def logged(self, **changes: object) -> "Group":
+    def logged(self, **changes: object) -> Group:
         return self._replace(record=self.record._replace(**changes))
 
-    def emptied(self) -> "Group":
+    def emptied(self) -> Group:
         return Group(self.name, self.record._replace(is_stored=False, move=None))
 
 
@@ -63,7 +63,7 @@ class World(NamedTuple):
         assert len(found) <= 1, f"two owners in {self}"
         return found
 
-    def having(self, group: Group) -> "World":
+    def having(self, group: Group) -> World:
         return self._replace(groups=tuple(group if one.name == group.name else one for one in self.groups))
 
 

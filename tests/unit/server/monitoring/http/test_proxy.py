@@ -110,7 +110,7 @@ async def upstream(serve: Upstream) -> AsyncIterator[int]:
         writer.transport.set_write_buffer_limits(0)  # drain() must empty the buffer, which abort() discards
         try:
             await serve(reader, writer)
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             writer.transport.abort()

@@ -78,7 +78,7 @@ async def upstream(handler: Handler) -> AsyncIterator[int]:
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await handler(reader, writer)
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             return  # the other side gave up first
         finally:
             writer.transport.abort()
