@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from tests.support.clients.load_programs import (
     GeneratorError,
@@ -30,7 +30,6 @@ MAX_AGE_S: Final = 20
 EXPIRY_WINDOW_S: Final = 4
 
 Row = dict[str, Any]
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +192,7 @@ class Traffic(Clients):
         return dict(json.loads(self.exchange(f"{count} {round(seconds * 1000)}")))
 
 
-def alternating(sides: Sequence[T], rounds: int) -> Iterator[T]:
+def alternating[T](sides: Sequence[T], rounds: int) -> Iterator[T]:
     """Yield every side once per round. The order reverses from round to round, so that a drift cancels out."""
     for number in range(rounds):
         yield from reversed(sides) if number % 2 else sides

@@ -12,7 +12,7 @@ onwards, and says nothing before it.
 import struct
 from collections.abc import Iterable
 from itertools import pairwise, starmap
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raft.errors import WireError
 
@@ -30,7 +30,7 @@ class EntryId(NamedTuple):
     leadership: int
 
 
-History: TypeAlias = tuple[EntryId, ...]
+type History = tuple[EntryId, ...]
 """The first entry of each of a log's latest leaderships, oldest first."""
 
 

@@ -7,7 +7,7 @@ echoes it, so that the leader can tell which message is being answered and when 
 """
 
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from raft.journal.log import LogEntry
 
@@ -209,9 +209,9 @@ class CatchUpReply:
     data: bytes = field(default=b"", repr=False)
 
 
-SnapshotMessage: TypeAlias = SnapshotRequest | SnapshotChunk | SnapshotGone | CatchUpRequest | CatchUpReply
+SnapshotMessage = SnapshotRequest | SnapshotChunk | SnapshotGone | CatchUpRequest | CatchUpReply
 
-Message: TypeAlias = (
+Message = (
     AppendEntries
     | AppendResponse
     | VoteRequest

@@ -7,14 +7,12 @@ longer.
 
 from collections.abc import Callable, Iterable, Mapping, MutableMapping
 from dataclasses import MISSING, fields
-from typing import Generic, NamedTuple, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import NamedTuple, cast, get_args, get_origin, get_type_hints
 
 from google.protobuf.message import Message
 
-V = TypeVar("V")
 
-
-class Codec(NamedTuple, Generic[V]):
+class Codec[V](NamedTuple):
     """The generated functions for one dataclass and its protobuf message.
 
     `read(message)` returns a dataclass instance. `write(message, value)` fills in the message, which may be nested in
@@ -25,7 +23,7 @@ class Codec(NamedTuple, Generic[V]):
     write: Callable[..., Message]
 
 
-def codec_of(value_class: type[V], message_class: type[Message], *manual: str, inside: str = "") -> Codec[V]:
+def codec_of[V](value_class: type[V], message_class: type[Message], *manual: str, inside: str = "") -> Codec[V]:
     """Build the codec for a dataclass and a protobuf message whose fields have the same names.
 
     A dataclass field that the message lacks must have a default. `manual` names the fields, of either class, that the
@@ -81,7 +79,7 @@ def codec_of(value_class: type[V], message_class: type[Message], *manual: str, i
     return Codec(cast("Callable[..., V]", scope["read"]), cast("Callable[..., Message]", scope["write"]))
 
 
-def oneof_codecs(
+def oneof_codecs[V](
     message_class: type[Message],
     classes: Iterable[type[V]],
     by_hand: Mapping[type, tuple[Callable[..., V], Callable[..., object]]],

@@ -26,7 +26,6 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from time import monotonic
-from typing import TypeAlias
 
 from store.constants import (
     WAIT_MAX_S,
@@ -55,7 +54,7 @@ from store.persistence.writer import Writer
 
 logger = logging.getLogger(__name__)
 
-NoteWatcher: TypeAlias = Callable[[list[str], int, int], None]
+type NoteWatcher = Callable[[list[str], int, int], None]
 """Receives the notes of an entry's accepted operations, the entry's index, and its time in nanoseconds."""
 
 

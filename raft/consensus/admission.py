@@ -15,7 +15,7 @@ Pending changes are dropped when leadership ends. Rules:
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from raft.membership import Configuration, Member
 from stan_common.rate_limit import RateLimit
@@ -25,7 +25,7 @@ from .replica import Replica
 
 logger = logging.getLogger(__name__)
 
-MembershipCallback: TypeAlias = Callable[[str | None], None]
+type MembershipCallback = Callable[[str | None], None]
 """The callback of a membership request. It is called once, with None on success or with the reason for failure."""
 
 LEARNER_LAG_MAX: Final = 64

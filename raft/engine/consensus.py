@@ -16,7 +16,7 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
-from typing import Any, Final, Self, TypeAlias, cast
+from typing import Any, Final, Self, cast
 from zlib import crc32
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, syncobj
@@ -36,7 +36,7 @@ from .machine import ReplicatedStore
 from .ports import Clock, ConsensusPorts, RandomSource, ResultCallback, Role, Timing
 from .self_check import check
 
-LibraryMessage: TypeAlias = dict[str, Any]
+type LibraryMessage = dict[str, Any]
 """A PySyncObj message. Its `type` is request_vote, response_vote, append_entries, next_node_idx or timeout_now."""
 
 SUCCESS: Final[int] = FAIL_REASON.SUCCESS

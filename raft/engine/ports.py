@@ -4,16 +4,16 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from raft.journal.log import LogEntry
 from raft.membership import Member
 from raft.messages import Message
 
-ResultCallback: TypeAlias = Callable[[object, int], None]
+type ResultCallback = Callable[[object, int], None]
 """PySyncObj's callback for a proposal. It receives the store's result, and `SUCCESS` or the reason for a failure."""
 
-Clock: TypeAlias = Callable[[], float]
+type Clock = Callable[[], float]
 """A function that returns the monotonic time in seconds."""
 
 

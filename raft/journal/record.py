@@ -17,7 +17,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from raft.constants import ENTRY_MAX_BYTES, NODE_ID_MAX_BYTES, SEALING_MAX_BYTES
 from raft.errors import CorruptionError
@@ -101,7 +101,7 @@ class StateRecord:
     next_index: int
 
 
-Record: TypeAlias = EntryRecord | TruncateRecord | VoteRecord | ResetRecord | TrimRecord | StateRecord
+type Record = EntryRecord | TruncateRecord | VoteRecord | ResetRecord | TrimRecord | StateRecord
 
 
 def encode_entry_header(command: bytes, index: int, term: int) -> bytes:

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from time import perf_counter
-from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol
 
 from raft.constants import PREPARE_IDLE_S
 from raft.errors import InvariantError, JournalInUseError, SyncFailedError
@@ -25,16 +25,14 @@ from .log import WriteGroup
 
 logger = logging.getLogger(__name__)
 
-Done: TypeAlias = Callable[[WriteGroup], object]
+type Done = Callable[[WriteGroup], object]
 """The callback that receives a write group once it has been written."""
-
-_T = TypeVar("_T")
 
 
 class Post(Protocol):
     """A function that schedules `callback(argument)` on the event loop of the writer's owner."""
 
-    def __call__(self, callback: Callable[[_T], object], argument: _T, /) -> object:
+    def __call__[T](self, callback: Callable[[T], object], argument: T, /) -> object:
         """Schedule the callback. This may be called from another thread."""
 
 
@@ -129,9 +127,9 @@ class FileWriter:
         """Queue the deletion of obsolete and spare segments for the writer thread. A failure stops the writer."""
         self._jobs.put(_Maintenance.SHRINK)
 
-    def call(self, function: Callable[[JournalFiles], _T]) -> Future[_T]:
+    def call[T](self, function: Callable[[JournalFiles], T]) -> Future[T]:
         """Queue `function` for the writer thread. After a failure or `close`, the future never completes."""
-        result: Future[_T] = Future()
+        result: Future[T] = Future()
         result.set_running_or_notify_cancel()
 
         def job() -> None:
@@ -207,4 +205,4 @@ class _Maintenance(Enum):
     SHRINK = auto()
 
 
-_Job: TypeAlias = tuple[WriteGroup, Done] | _Maintenance | Callable[[], None]
+type _Job = tuple[WriteGroup, Done] | _Maintenance | Callable[[], None]

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from raft.engine import SUCCESS, ResultCallback
 
@@ -25,8 +25,8 @@ class Unknown:
     """The outcome of an entry that was logged before leadership ended. A later leader may or may not commit it."""
 
 
-Outcome: TypeAlias = Applied | Unknown
-Done: TypeAlias = Callable[[Outcome], None]
+type Outcome = Applied | Unknown
+type Done = Callable[[Outcome], None]
 
 _UNKNOWN = Unknown()
 

@@ -13,7 +13,6 @@ Rules:
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from raft.membership import Member, digest_of_peers
 
@@ -51,7 +50,7 @@ class PeerListMismatch:
     node_id: str
 
 
-Decision: TypeAlias = Wait | Form | Join | PeerListMismatch
+type Decision = Wait | Form | Join | PeerListMismatch
 
 
 def peers_digest(me: str, peers: Sequence[str]) -> int:

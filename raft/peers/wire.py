@@ -13,7 +13,7 @@ those that depend on the log's content.
 
 import struct
 from collections.abc import Sequence
-from typing import Final, TypeAlias, get_args, get_type_hints
+from typing import Final, get_args, get_type_hints
 
 import google_crc32c
 from google.protobuf.message import DecodeError
@@ -56,7 +56,7 @@ _LENGTH: Final = struct.Struct("<I")
 _SNAPSHOT_ID_SIZES: Final = (0, SNAPSHOT_ID_BYTES)
 _COMMAND_TYPES: Final = frozenset({REGULAR[0], NO_OP[0], CONFIGURATION[0]})
 
-_Raw: TypeAlias = bytes | memoryview
+type _Raw = bytes | memoryview
 
 
 def encode(message: Message) -> list[bytes | memoryview]:

@@ -7,7 +7,7 @@ time, because removing them all at once would stall the event loop.
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from heapq import heappop, heappush
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 PRUNE_MIN: Final = 1024
 """The heap size below which stale entries are not pruned."""
@@ -15,11 +15,8 @@ PRUNE_MIN: Final = 1024
 PRUNE_STEP: Final = 4
 """The number of entries that each push checks while the heap is being pruned."""
 
-K = TypeVar("K", int, str)
-E = TypeVar("E", bound=tuple[object, ...])
 
-
-class PrunedHeap(Generic[E]):
+class PrunedHeap[E: tuple[object, ...]]:
     """A min-heap that gradually discards the entries for which `is_needed` returns False.
 
     Pruning begins when the heap has doubled since it was last pruned. Callers must still expect stale entries.
@@ -68,7 +65,7 @@ class PrunedHeap(Generic[E]):
         return self._unchecked
 
 
-class Deadlines(Generic[K]):
+class Deadlines[K: (int, str)]:
     """At most one deadline for each key, such as a channel ID. Polling costs time only for the keys that are due."""
 
     def __init__(self) -> None:

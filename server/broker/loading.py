@@ -2,14 +2,11 @@
 
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import TypeVar
 
 from server.broker.shell import Shell
 from store.entries.operations import Operation
 from store.errors import MessageLoad, NotLoadedError
 from store.store import Store
-
-T = TypeVar("T")
 
 
 def after_load(shell: Shell, load: MessageLoad, callback: Callable[[], object]) -> None:
@@ -42,7 +39,7 @@ async def wait_for_load(shell: Shell, load: MessageLoad) -> None:
     await shell.wait(begin)
 
 
-async def until_loaded(shell: Shell, work: Callable[[], Awaitable[T]]) -> T:
+async def until_loaded[T](shell: Shell, work: Callable[[], Awaitable[T]]) -> T:
     """Repeat `work` until all the messages that it reads are in memory. It must be safe to repeat after any read."""
     loads: list[MessageLoad] = []  # they keep their blocks in memory, so every attempt gets further
     while True:
@@ -53,7 +50,7 @@ async def until_loaded(shell: Shell, work: Callable[[], Awaitable[T]]) -> T:
         await wait_for_load(shell, loads[-1])
 
 
-async def read_loaded(shell: Shell, read: Callable[[], T]) -> T:
+async def read_loaded[T](shell: Shell, read: Callable[[], T]) -> T:
     """Return the result of `read()`. Whenever it raises NotLoadedError, wait for the messages and call it again."""
 
     async def work() -> T:

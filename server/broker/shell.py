@@ -14,11 +14,9 @@ exempt, because they are true under any leader (B400, B402).
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from server.nats.output_buffer import OutputBuffer
-
-T = TypeVar("T")
 
 
 class Cancellable(Protocol):
@@ -89,7 +87,7 @@ class Shell(Protocol):
     def run_in_slices(self, steps: Iterator[object]) -> Awaitable[None]:
         """Run all `steps` as part of a task. Shared state may change between any two steps."""
 
-    def wait(self, begin: Callable[[Callable[[T], None]], object]) -> Awaitable[T]:
+    def wait[T](self, begin: Callable[[Callable[[T], None]], object]) -> Awaitable[T]:
         """Await a callback-style function: call `begin(callback)`, and return the first value passed to `callback`."""
 
     def report(self, error: Exception) -> None:

@@ -10,7 +10,7 @@ import unicodedata
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from google.protobuf.message import DecodeError, Message
 
@@ -48,8 +48,6 @@ PING_MAX_OUT: Final = 88
 
 PROTOCOL: Final = 1
 """The protocol version of clients that send pings (B20)."""
-
-_Reply = TypeVar("_Reply", bound=Message)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -226,7 +224,9 @@ class StanClient:
         )
         return request.SerializeToString()
 
-    async def _request(self, subject: str, request: Message, kind: type[_Reply], on_timeout: str) -> _Reply:
+    async def _request[Reply: Message](
+        self, subject: str, request: Message, kind: type[Reply], on_timeout: str
+    ) -> Reply:
         return _decoded(
             await self.link.request(subject, request.SerializeToString(), REQUEST_TIMEOUT_S), kind, on_timeout
         )
@@ -296,7 +296,7 @@ def _name_error(name: str, max_bytes: int, forbidden: str) -> str:
     return f"it must not contain {forbidden}"
 
 
-def _decoded(payload: bytes | None, kind: type[_Reply], on_timeout: str) -> _Reply:
+def _decoded[Reply: Message](payload: bytes | None, kind: type[Reply], on_timeout: str) -> Reply:
     if payload is None:
         raise ClientError(on_timeout)
     try:

@@ -31,7 +31,6 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from raft.snapshot.files import FileSink, SnapshotFiles
 from raft.snapshot.server import OpenSnapshot
@@ -39,8 +38,6 @@ from raft.state_machine import PreparedSnapshot, SnapshotStore
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.room import SNAPSHOT_SHARE, require_room
 from store.files.volume import read_volume
-
-T = TypeVar("T")
 
 
 class Snapshots:
@@ -107,7 +104,7 @@ class Snapshots:
 
         self.files.create(copy, self._run, done, self._store.copy_key)
 
-    def _run(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def _run[T](self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         def ended(future: Future[T]) -> None:
             error = future.exception()
             result = future.result() if error is None else error

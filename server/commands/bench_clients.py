@@ -4,7 +4,7 @@ import asyncio
 import secrets
 from collections.abc import Coroutine, Iterable, Sequence
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from server.client.client import StanClient
 from server.client.errors import ClientError
@@ -20,7 +20,6 @@ from .connecting import Connector, disconnect
 STAMP_BYTES: Final = 16
 """Size of the header of a payload: an 8-byte ID of this run, and the 8-byte monotonic send time."""
 
-_Result = TypeVar("_Result")
 _data_of = attrgetter("data")
 
 
@@ -222,7 +221,7 @@ class Payloads:
         return [int.from_bytes(data[8:STAMP_BYTES]) for data in payloads if data.startswith(self._run_id)]
 
 
-async def run_concurrently(tasks: Iterable[Coroutine[None, None, _Result]]) -> list[_Result]:
+async def run_concurrently[Result](tasks: Iterable[Coroutine[None, None, Result]]) -> list[Result]:
     """Run the coroutines concurrently and return their results. The first error cancels the rest and is re-raised."""
     try:
         async with asyncio.TaskGroup() as group:

@@ -1,12 +1,12 @@
 """The status of a JetStream mirror or source. It is separate so that monitoring need not import all requests. Pure."""
 
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from pydantic import Strict
 
 from server.protocol.data_api import Reply
 
-Ranges: TypeAlias = Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)]
+Ranges = Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)]
 """Inclusive ranges of sequences, as (first, last) pairs."""
 
 

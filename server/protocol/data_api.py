@@ -7,7 +7,7 @@ The server and `stan-admin` share one model for each request and result, in `ser
 import json
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Annotated, Any, ClassVar, Final, Generic, NamedTuple, Self, TypeAlias, TypeVar
+from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self
 
 from pydantic import (
     AfterValidator,
@@ -30,8 +30,6 @@ VALUE_MAX_CHARS: Final = 200
 INTEGER_MAX: Final = 2**63 - 1
 
 SEARCH_MAX_BYTES: Final = 1024
-
-Result = TypeVar("Result")
 
 
 def subject(cluster_id: str, verb: str) -> str:
@@ -79,10 +77,10 @@ def _not_empty(value: str) -> str:
     return value
 
 
-Text: TypeAlias = Annotated[str, allowed("a string"), AfterValidator(_not_empty)]
-Number: TypeAlias = Annotated[int, Field(ge=0, le=INTEGER_MAX), allowed("a non-negative integer")]
-Flag: TypeAlias = Annotated[bool, allowed("true, false")]
-SearchedHex: TypeAlias = Annotated[
+Text = Annotated[str, allowed("a string"), AfterValidator(_not_empty)]
+Number = Annotated[int, Field(ge=0, le=INTEGER_MAX), allowed("a non-negative integer")]
+Flag = Annotated[bool, allowed("true, false")]
+SearchedHex = Annotated[
     str,
     Field(pattern="^(?:[0-9a-fA-F]{2})+$", max_length=2 * SEARCH_MAX_BYTES),
     allowed(f"1 to {SEARCH_MAX_BYTES} bytes in hexadecimal"),
@@ -112,7 +110,7 @@ class Requester(NamedTuple):
     """How the request has reached the server: `local` or `nats`."""
 
 
-class Request(BaseModel, Generic[Result]):
+class Request[Result](BaseModel):
     """Base class of the requests. The type argument is the type of the result.
 
     The type of each field must have an `allowed` annotation, as `Text`, `Number` and `Flag` do. Constructing a request

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from server.protocol.backlog_requests import Backlog
-from server.protocol.data_api import Number, Reply, Request, Result, Text, allowed
+from server.protocol.data_api import Number, Reply, Request, Text, allowed
 
 
 class MoveInfo(Reply):
@@ -106,7 +106,7 @@ class CheckMoveOffer(Request[MoveCheck]):
     """The `needed_bytes` of the moves to this cluster group that are planned before this one."""
 
 
-class UnservedChannelRequest(Request[Result]):
+class UnservedChannelRequest[Result](Request[Result]):
     """Base class of the requests that ask the cluster group `server` about a channel that it does not serve."""
 
     channel: Text

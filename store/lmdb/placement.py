@@ -10,7 +10,7 @@ blocks leave no gaps, so a block whose key now points at other messages overlaps
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import lmdb
 
@@ -18,8 +18,6 @@ from store.entries import block
 from store.errors import CorruptionError
 from store.lmdb import layout, stored
 from store.machine.state import Channel
-
-Data = TypeVar("Data", bytes, memoryview)
 
 Place = tuple[int, int]
 """A channel ID and a sequence. Places sort as the keys of blocks do."""
@@ -74,7 +72,9 @@ def gaps(spans: Iterable[Span], channels: Mapping[int, Channel]) -> Iterator[tup
             yield channels[channel_id], seqs
 
 
-def find(cursor: lmdb.Cursor[Data], channel_id: int, seq: int) -> tuple[Data | bytes, Data | bytes]:
+def find[Data: (bytes, memoryview)](
+    cursor: lmdb.Cursor[Data], channel_id: int, seq: int
+) -> tuple[Data | bytes, Data | bytes]:
     """Return the key and value of the last block at or before (`channel_id`, `seq`), or empty bytes if none."""
     wanted = layout.MESSAGE_KEY.pack(channel_id, seq)
     if cursor.set_range(wanted):
@@ -85,7 +85,7 @@ def find(cursor: lmdb.Cursor[Data], channel_id: int, seq: int) -> tuple[Data | b
     return cursor.item()
 
 
-def check_place(cursor: lmdb.Cursor[Data], data: bytes | memoryview, name: str = "") -> None:
+def check_place[Data: (bytes, memoryview)](cursor: lmdb.Cursor[Data], data: bytes | memoryview, name: str = "") -> None:
     """Raise CorruptionError unless the block at `cursor` is in the right place. The cursor stays on the block.
 
     `data` is the decrypted block. The caller compares its sequence with the key, unless that sequence is damaged.
@@ -117,7 +117,7 @@ def check_place(cursor: lmdb.Cursor[Data], data: bytes | memoryview, name: str =
             cursor.last()
 
 
-def _check_neighbour(cursor: lmdb.Cursor[Data], end: Place, start: Place) -> None:
+def _check_neighbour[Data: (bytes, memoryview)](cursor: lmdb.Cursor[Data], end: Place, start: Place) -> None:
     """Run `check_order`, but excuse an overlap if the neighbour at `cursor` is itself damaged."""
     try:
         check_order(end, start)
@@ -126,7 +126,7 @@ def _check_neighbour(cursor: lmdb.Cursor[Data], end: Place, start: Place) -> Non
             raise
 
 
-def is_intact(cursor: lmdb.Cursor[Data]) -> bool:
+def is_intact[Data: (bytes, memoryview)](cursor: lmdb.Cursor[Data]) -> bool:
     try:
         stored.verify(bytes(cursor.key()), bytes(cursor.value()), None)
     except CorruptionError:

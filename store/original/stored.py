@@ -5,7 +5,7 @@ The client and subscription files are append-only logs, so the state is obtained
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError, Message
 
@@ -32,8 +32,6 @@ SUB_ACKED: Final = 4
 SUB_SENT: Final = 5
 
 SNAPSHOT_SIZE_BYTES: Final = 4
-
-_M = TypeVar("_M", bound=Message)
 
 
 @dataclass(slots=True)
@@ -156,7 +154,7 @@ def _snapshot_subscriptions(channel: ChannelSnapshot) -> Subscriptions:
     return {key: StoredSubscription(sub.state, set(sub.pending)) for key, sub in enumerate(distinct.values(), 1)}
 
 
-def _decoded(kind: type[_M], record: FileRecord, name: str) -> _M:
+def _decoded[M: Message](kind: type[M], record: FileRecord, name: str) -> M:
     try:
         return kind.FromString(record.payload)
     except DecodeError:

@@ -20,7 +20,7 @@ from math import inf
 from operator import itemgetter
 from sys import getsizeof
 from time import monotonic
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 from weakref import WeakValueDictionary
 
 from stan_common.memory_budget import scaled
@@ -50,8 +50,6 @@ BLOCK_OVERHEAD_BYTES: Final = 128
 
 VALID_S: Final = 0.5
 """How long an error or a looked-up sequence is cached. It expires before a caller retries a failed read."""
-
-T = TypeVar("T")
 
 
 class SlowReader(Protocol):
@@ -344,7 +342,7 @@ class Loader:
         query = partial(self._reader.first_at_or_after, channel_id, seqs, time_ns)
         return self.result(channel_id, ("time", time_ns), query)
 
-    def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
+    def result[T](self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
         """Return the result of `query`, which `key` identifies within its channel.
 
         The first call starts the query. It and all further calls raise NotLoadedError until the query has finished.
@@ -368,7 +366,7 @@ class Loader:
         self._all_threads.append(DaemonThreadPool(count))
         return self._all_threads[-1]
 
-    def start(
+    def start[T](
         self, threads: DaemonThreadPool, query: Callable[[], T], done: Callable[[T | Exception], None]
     ) -> MessageLoad:
         """Run `query` without keeping its result. `done` receives that before the load's waiters are called."""

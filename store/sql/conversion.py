@@ -5,7 +5,7 @@ the last row has been converted.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from store.encryption.operator_key import OperatorKey
 from store.sql import opening
@@ -20,8 +20,6 @@ from store.sql.write import REPLACE_INFO
 
 CHUNK_ROWS: Final = 512
 """Maximum rows per UPDATE. It is small, as the statement has one CASE branch per row, and scans them for each row."""
-
-T = TypeVar("T")
 
 
 def convert(
@@ -57,7 +55,7 @@ def convert(
         convert(database, lock, operator_key, report)
 
 
-def _update_info(database: Database, lock: LockRow, change: Callable[[pb.ServerInfo], T]) -> T:
+def _update_info[T](database: Database, lock: LockRow, change: Callable[[pb.ServerInfo], T]) -> T:
     """Apply `change` to the ServerInfo record, store the modified record, and return the result of `change`."""
     with database.transaction() as connection:
         stored = opening.read_info(connection, database.place)

@@ -8,7 +8,7 @@ import logging
 import threading
 from collections.abc import Callable
 from time import monotonic, monotonic_ns, sleep
-from typing import Final, TypeVar
+from typing import Final
 
 from stan_common.go_text import SECOND_NS
 from stan_common.rate_limit import RateLimit
@@ -31,10 +31,8 @@ START_ATTEMPTS: Final = 5
 STALL_MIN_S: Final = 1.0
 """A connection attempt that fails faster than this was refused rather than timed out, so start-up does not retry it."""
 
-T = TypeVar("T")
 
-
-def repeat_if_lost(step: Callable[[], T]) -> T:
+def repeat_if_lost[T](step: Callable[[], T]) -> T:
     """Run the start-up `step`, and retry if it loses its connection. It must be safe to repeat after a commit (O565).
 
     A healthy database can time out if this process is paused or starved of CPU. A refused connection is not retried.
@@ -62,7 +60,7 @@ class Outage:
         self._timeout_s = timeout_s
         self.reason = ""
 
-    def retry(self, work: Callable[[], T]) -> T:
+    def retry[T](self, work: Callable[[], T]) -> T:
         """Call `work` until it succeeds, and return its result.
 
         Raises the last DatabaseError when this object's timeout expires, or STOP_TIMEOUT_S after shutdown began.

@@ -8,7 +8,7 @@ connection it uses session settings and prepared statements, which are faster.
 import contextlib
 import selectors
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 import psycopg
 from psycopg import sql
@@ -33,7 +33,6 @@ The original sends the standard keywords, so a session's last statement shows wh
 _DEFAULT_TRANSACTION_PREFIX: Final = "default_transaction_"
 """Prefix of the settings that are rejected with a pooler, because setting them inside a transaction has no effect."""
 
-_Result = TypeVar("_Result")
 
 _RECONNECT_ERRORS: Final = frozenset(("25006", "57P01", "57P02", "57P03"))
 """SQLSTATE codes that require a new connection: the server is read-only, shutting down or starting.
@@ -195,7 +194,7 @@ class _Connection(psycopg.Connection[Row]):
     read_timeout_s: float | None = None
     write_timeout_s: float | None = None
 
-    def wait(self, gen: PQGen[_Result], interval: float = 0.1, timeout: float | None = None) -> _Result:
+    def wait[Result](self, gen: PQGen[Result], interval: float = 0.1, timeout: float | None = None) -> Result:
         """Run psycopg's I/O generator to completion, applying the timeouts whenever it waits for the socket."""
         if timeout is not None:
             return super().wait(gen, interval, timeout)
@@ -206,7 +205,7 @@ class _Connection(psycopg.Connection[Row]):
             while True:
                 wanted = gen.send(self._ready(wanted))
         except StopIteration as end:
-            result: _Result = end.value
+            result: Result = end.value
             return result
 
     def _ready(self, wanted: Wait) -> Ready:

@@ -14,7 +14,7 @@ import pytest
 from tests.architecture.checkout import PACKAGES, ROOT, files
 
 SOURCES = (*PACKAGES, "clients/python/stan")
-OUR_OWN = {("server/protocol/sublist.py", "_root"), ("clients/python/stan/aio/subscription.py", "_is_rejected")}
+OUR_OWN = {("clients/python/stan/aio/subscription.py", "_is_rejected")}
 ADAPTERS = ("raft/engine/", "server/nats/dial.py", "clients/python/stan/aio/")
 """The only places that may use the private names in internals/design/libraries.md."""
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from server.protocol import stan_pb2 as pb
 from tests.support.clients.raw_client import ClientIdentity, RawClient, RawSubscription
@@ -81,16 +81,13 @@ class Clients:
         return again
 
 
-Answer = TypeVar("Answer")
-
-
 class _Message(Protocol):
     def SerializeToString(self) -> bytes:  # noqa: N802  protobuf's name
         """The encoded message."""
         ...
 
 
-async def ask(nats: RawNats, subject: str, request: _Message, answer: Callable[[bytes], Answer]) -> Answer:
+async def ask[Answer](nats: RawNats, subject: str, request: _Message, answer: Callable[[bytes], Answer]) -> Answer:
     """Send one request and decode the response with `answer`, such as `pb.CloseResponse.FromString`."""
     return answer((await nats.request(subject, request.SerializeToString())).data)
 

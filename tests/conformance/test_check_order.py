@@ -8,7 +8,6 @@ import itertools
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import pytest
 
@@ -33,18 +32,16 @@ DURABLE = "d"
 UNDECODABLE_TAIL = b"\xff"
 """A field number without end: whatever it follows does not decode."""
 
-Request = TypeVar(
-    "Request", pb.ConnectRequest, pb.PubMsg, pb.SubscriptionRequest, pb.UnsubscribeRequest, pb.CloseRequest
-)
+type Request = pb.ConnectRequest | pb.PubMsg | pb.SubscriptionRequest | pb.UnsubscribeRequest | pb.CloseRequest
 
 
 @dataclass(frozen=True)
-class Fault(Generic[Request]):
+class Fault[R: Request]:
     """A fault and its error text. `spoil` injects it into a request; `None` means that the request is undecodable."""
 
     name: str
     text: str
-    spoil: Callable[[Request], None] | None = None
+    spoil: Callable[[R], None] | None = None
 
 
 def _set(name: str, value: object) -> Callable[[object], None]:
@@ -153,10 +150,12 @@ IMPOSSIBLE = {
 }
 """Faults that no request has together."""
 
-Case = tuple[Fault[Request], ...]
+type Case[R: Request] = tuple[Fault[R], ...]
 
 
-def every(faults: list[Fault[Request]]) -> Iterator[tuple[Case[Request], str]]:
+def every[R: Request](
+    faults: list[Fault[R]],
+) -> Iterator[tuple[Case[R], str]]:
     """Yield each single fault and each compatible pair of faults, in list order, with its name."""
     for case in (*itertools.combinations(faults, 1), *itertools.combinations(faults, 2)):
         names = [fault.name for fault in case]
@@ -164,7 +163,7 @@ def every(faults: list[Fault[Request]]) -> Iterator[tuple[Case[Request], str]]:
             yield case, " and ".join(names)
 
 
-def spoilt(request: Request, case: Case[Request]) -> bytes:
+def spoilt[R: Request](request: R, case: Case[R]) -> bytes:
     """Inject all faults of the case into the request, in reverse order so that the first is never overwritten."""
     tail = b""
     for fault in reversed(case):

@@ -7,9 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Self, TypeVar
-
-T = TypeVar("T")
+from typing import Final, Self
 
 ENGINE: Final = os.environ.get("CONTAINER_ENGINE", "podman")
 IMAGE: Final = os.environ.get("STREAMING_IMAGE", "")
@@ -55,7 +53,7 @@ def log_of(name: str) -> str:
     return done.stdout + done.stderr
 
 
-def retry(look: Callable[[], T]) -> T:
+def retry[T](look: Callable[[], T]) -> T:
     """Call `look` until it raises neither AssertionError nor OSError, and return its result.
 
     After `TIMEOUT_S`, the last error is raised.

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Final, TypeAlias
+from typing import Final
 
 from hypothesis import strategies as st
 
@@ -27,7 +27,7 @@ from server.nats.embedded.command import config_text
 from server.node.component_options import child_config
 from tests.unit.server.config.nats_judge import judge
 
-Schema: TypeAlias = "str | Mapping[str, Schema] | Sequence[Schema]"
+type Schema = "str | Mapping[str, Schema] | Sequence[Schema]"
 """The text of a valid value, the keys of a block, or the items of an array."""
 
 _LOGIN: Final = {"user": "ann", "username": "ann", "pass": "hush", "password": '"hush"', "timeout": "2"}

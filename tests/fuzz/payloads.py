@@ -4,7 +4,7 @@ Names are drawn from those in `tests.fuzz.world`, so that most requests pass the
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
@@ -49,7 +49,6 @@ CONNECTION_IDS: Final = (b"", b"", b"", b"conn-me", b"conn-me", b"conn-you", b"c
 SPOILT_MAX_BYTES: Final = 200
 """The maximum length of a random payload, in bytes."""
 
-_M = TypeVar("_M", bound=Message)
 
 texts = st.one_of(st.sampled_from(BAD_NAMES), st.text(max_size=20))
 blobs = st.one_of(st.just(b""), st.binary(max_size=30), st.just(b"x" * 5000))
@@ -103,12 +102,12 @@ closes = st.builds(pb.CloseRequest, clientID=client_ids)
 acks = st.builds(pb.Ack, subject=channels, sequence=uint64s)
 
 
-def encoded(messages: st.SearchStrategy[_M]) -> st.SearchStrategy[bytes]:
+def encoded[M: Message](messages: st.SearchStrategy[M]) -> st.SearchStrategy[bytes]:
     """Generate the serialized form of one of `messages`."""
     return messages.map(lambda message: message.SerializeToString())
 
 
-def payloads(messages: st.SearchStrategy[_M]) -> st.SearchStrategy[bytes]:
+def payloads[M: Message](messages: st.SearchStrategy[M]) -> st.SearchStrategy[bytes]:
     """Generate a request: one of `messages`, either intact, with an extreme field or corrupt, or random bytes."""
     honest = encoded(messages)
     extreme = encoded(st.builds(_with_extreme, messages, st.integers(0, 15), texts, blobs, st.integers(0, 15)))
@@ -121,7 +120,7 @@ def payloads(messages: st.SearchStrategy[_M]) -> st.SearchStrategy[bytes]:
     )
 
 
-def _with_extreme(message: _M, number: int, text: str, blob: bytes, choice: int) -> _M:
+def _with_extreme[M: Message](message: M, number: int, text: str, blob: bytes, choice: int) -> M:
     """Replace the value of one field, identified by its number."""
     changed = type(message)()
     changed.CopyFrom(message)

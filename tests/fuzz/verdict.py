@@ -7,7 +7,7 @@ no response.
 import re
 import unicodedata
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.unknown_fields import UnknownFieldSet
@@ -55,10 +55,8 @@ REDELIVERY_FIELDS_BYTES: Final = 8
 SEQUENCE_SPREAD_BYTES: Final = 9
 """The maximum difference in size between the encodings of two sequences."""
 
-_M = TypeVar("_M", bound=Message)
 
-
-def decoded(kind: type[_M], payload: bytes) -> _M | None:
+def decoded[M: Message](kind: type[M], payload: bytes) -> M | None:
     """Return the decoded request, or None if it is malformed (B25)."""
     try:
         return kind.FromString(payload)

@@ -18,11 +18,9 @@ from collections.abc import Callable, Iterable, Iterator
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 STEPS = 60
-
-Entry = TypeVar("Entry")
 
 
 class Flaw(Enum):
@@ -65,7 +63,7 @@ class Copy(NamedTuple):
 
 
 @dataclass
-class Log(Generic[Entry]):
+class Log[Entry]:
     """A channel or a stream. `entries` includes those before `first`, which are removed."""
 
     entries: list[Entry] = field(default_factory=list)

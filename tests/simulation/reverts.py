@@ -12,7 +12,7 @@ O656 must still hold, which `ForkChecks` tests without relying on the nodes' own
 from dataclasses import replace
 from itertools import combinations
 from random import Random
-from typing import Final, Self, TypeAlias
+from typing import Final, Self
 
 from raft.engine import Role
 from raft.messages import Message, Overruled
@@ -33,7 +33,7 @@ FAULTS: Final = (
     *("lose_messages", "cut", "one_way_cut", "isolate", "bridge", "slow_link", "crash_in_copy"),
 )
 
-Entry: TypeAlias = tuple[int, int, bytes]
+type Entry = tuple[int, int, bytes]
 """The index, term and data of a log entry. No two proposals have the same data."""
 
 ROOT: Final[Entry] = (0, 0, b"")

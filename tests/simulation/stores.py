@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
 from raft.state_machine import CommittedEntry
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 COMPACTION_STEP_BYTES: Final = 16 * 1024
 """A step so small that a compaction spans several transactions, and crashes interrupt it."""
 
-Ranges: TypeAlias = dict[int, tuple[int, int]]
+type Ranges = dict[int, tuple[int, int]]
 """The first and last sequence of each channel, by its ID."""
 
 

@@ -5,17 +5,15 @@ The default of 1 is the full size. `tools/soak` sets a higher value, which multi
 """
 
 import os
-from typing import Final, TypeVar
+from typing import Final
 
 import pytest
-
-T = TypeVar("T")
 
 EFFORT: Final = int(os.environ.get("TEST_EFFORT", "1"))
 IS_ROUTINE: Final = EFFORT == 0
 
 
-def sized(*, routine: T, full: T) -> T:
+def sized[T](*, routine: T, full: T) -> T:
     """Return a size, or a list of variants, for this run."""
     return routine if IS_ROUTINE else full
 

@@ -6,7 +6,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Annotated, Any, Concatenate, Final
 
 import typer
 
@@ -25,8 +25,6 @@ from server.protocol import local_socket
 from server.protocol.responses import CLIENT_REPLACED
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, ORIGINAL_PING, Subjects
 
-CommandParameters = ParamSpec("CommandParameters")
-
 Groups = Annotated[
     str,
     typer.Option(
@@ -36,7 +34,6 @@ Groups = Annotated[
     ),
 ]
 
-Result = TypeVar("Result")
 
 LOCAL_ADVICE: Final = ". On a server's machine or in its container, --server local:// works without that option"
 
@@ -161,7 +158,7 @@ class ClusterAddress:
         )
 
 
-def with_connection_options(
+def with_connection_options[**CommandParameters](
     command: Callable[Concatenate[ClusterAddress, CommandParameters], None],
 ) -> Callable[..., None]:
     """Append the options of `ClusterAddress` to a command, and pass them to it as its first argument."""
@@ -266,7 +263,7 @@ async def connected(urls: Sequence[str], security: Security) -> AsyncIterator[Li
         await link.close()
 
 
-def run_connected(address: ClusterAddress, work: Callable[[Link], Awaitable[Result]]) -> Result:
+def run_connected[Result](address: ClusterAddress, work: Callable[[Link], Awaitable[Result]]) -> Result:
     """Connect to the cluster's NATS servers and return the result of `work`. Any ServerError exits the command."""
 
     async def run() -> Result:
@@ -284,7 +281,7 @@ def run_connected(address: ClusterAddress, work: Callable[[Link], Awaitable[Resu
         fail(str(error))
 
 
-def run_in_new_loop(work: Awaitable[Result]) -> Result:
+def run_in_new_loop[Result](work: Awaitable[Result]) -> Result:
     """Run `work` like `asyncio.run`, but without making its result that of the main task.
 
     When Python 3.11 restores the SIGINT handler, it builds the `repr` of that task twice, including the whole result.

@@ -11,13 +11,10 @@ probes, which any leader answers with its identity, distinguish a slow leader fr
 import asyncio
 from collections.abc import Awaitable, Callable
 from enum import Enum, auto
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from server.errors import NatsUnavailableError, ServerError
 from server.nats.link import NoRespondersError
-
-Leader = TypeVar("Leader")
-Reply = TypeVar("Reply")
 
 REQUEST_TIMEOUT_S: Final = 30.0
 """Total timeout of a request in seconds, including all its attempts."""
@@ -62,7 +59,7 @@ class AttemptFailedError(ServerError):
         self.is_uncertain = is_uncertain
 
 
-class LeaderRetries(Generic[Leader]):
+class LeaderRetries[Leader]:
     """Sends requests to whichever leader answers `probe`, and retries them across leader changes.
 
     `probe` returns a value that differs from one leadership to the next. `no_leader_error` is the error message for the
@@ -93,7 +90,7 @@ class LeaderRetries(Generic[Leader]):
         except TimeoutError as error:
             raise NoLeaderError(self._no_leader_error) from error
 
-    async def request(
+    async def request[Reply](
         self,
         send: Callable[[Leader], Awaitable[Reply]],
         effect: Effect,
@@ -131,7 +128,7 @@ class LeaderRetries(Generic[Leader]):
             raise
         raise UnknownOutcomeError(reason) if is_uncertain else NoLeaderError(reason)
 
-    async def _attempt(
+    async def _attempt[Reply](
         self, send: Callable[[Leader], Awaitable[Reply]], leader: Leader, timeout_s: float | None
     ) -> Reply:
         """Send the request once. Raises AttemptFailedError when a reply can no longer be expected."""

@@ -7,17 +7,15 @@ import os
 import signal
 import sys
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from store.errors import ProcessIdInUseError
-
-Result = TypeVar("Result")
 
 KILLED_STATUS: Final = 128
 """A shell adds this to the number of the signal that has killed a process."""
 
 
-def with_free_process_id(read: Callable[[], Result]) -> Result:
+def with_free_process_id[Result](read: Callable[[], Result]) -> Result:
     """Call `read`, in a child process if necessary. Only that child then returns."""
     # A server in a container is usually process 1. Even if it is down now, it must be able to start meanwhile.
     if os.getpid() == 1:

@@ -7,7 +7,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import typer
 
@@ -15,9 +15,6 @@ from server.admin.access.retries import UnknownOutcomeError
 from server.admin.terminal.output import clean, show_result, warn
 from server.errors import ServerError
 from server.protocol.error_codes import RefusedError
-
-Item = TypeVar("Item")
-Value = TypeVar("Value")
 
 CONCURRENT_ITEMS_MAX: Final = 32
 
@@ -70,7 +67,7 @@ class ItemBatch:
         self._outcomes: list[tuple[Subject, Outcome]] = []
         self._note_numbers: dict[str, int] = {}
 
-    async def run(
+    async def run[Item, Value](
         self,
         items: Iterable[Item],
         subject_of: Callable[[Item], Subject],

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import DataLink, run_linked
@@ -19,8 +19,6 @@ from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, ConsumerPo
 
 CONCURRENT_MOVES_MAX: Final = 8
 """Maximum number of moves in flight. A leader queues them, and finishes its queue even if the command is stopped."""
-
-Planned = TypeVar("Planned")
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +93,7 @@ async def _read_durables(data: DataLink, channel: str, selection: Selection) -> 
     return await data.request(ReadDurables(channel=channel, durable=selection.durable, client=client, group=group))
 
 
-def _run_planned(
+def _run_planned[Planned](
     address: ClusterAddress,
     batch: ItemBatch,
     planned: Sequence[tuple[_Found, Planned]],

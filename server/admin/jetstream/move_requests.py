@@ -6,7 +6,7 @@ from typing import Final
 from server.admin.access.data_requests import DataLink
 from server.admin.terminal.output import confirm, counted, warn
 from server.errors import ServerError
-from server.protocol.data_api import Request, Result
+from server.protocol.data_api import Request
 from server.protocol.data_requests import ComparisonProgress, ConsumerInfo, ConsumerPosition
 from server.protocol.error_codes import ErrorCode, RefusedError
 
@@ -46,7 +46,7 @@ async def require_new_leader(data: DataLink, channel: str) -> str | None:
     return info.group or None
 
 
-async def request_from_new_leader(data: DataLink, request: Request[Result], owner: str | None) -> Result:
+async def request_from_new_leader[Result](data: DataLink, request: Request[Result], owner: str | None) -> Result:
     """Send `request`, and return its result. Raises ServerError, also if the leader runs release 0.15.0.
 
     A change must set a field that 0.15.0 does not know, even if only to its default, so that such a leader refuses it
@@ -64,7 +64,7 @@ async def request_from_new_leader(data: DataLink, request: Request[Result], owne
     return reply
 
 
-async def request_to_end(
+async def request_to_end[Result](
     data: DataLink, request: Request[Result | ComparisonProgress | None], owner: str | None
 ) -> Result:
     """Repeat `request_from_new_leader` until the server has the result, and print the progress meanwhile."""

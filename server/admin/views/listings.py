@@ -10,7 +10,7 @@ from concurrent.futures import as_completed, wait
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 from rich.style import Style
@@ -24,7 +24,6 @@ from server.admin.views.status import note_coverage, role_name
 from server.config.units import SECOND_NS, format_duration
 from server.runtime.background import start_in_thread
 
-Result = TypeVar("Result")
 Offset = Annotated[int, typer.Option(min=0, help="Number of rows to skip.")]
 Limit = Annotated[int, typer.Option(min=0, help="Maximum number of rows to show, or 0 for all.")]
 OnlyChannel = Annotated[str, typer.Argument(metavar="[CHANNEL]", help="Channel to list. Defaults to all channels.")]
@@ -71,7 +70,7 @@ def selected_channels(monitor: Monitor, argument: str, option: str, **parameters
 
 
 @contextmanager
-def listing(
+def listing[Result](
     urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result], *, as_json: bool
 ) -> Iterator[Result]:
     """Yield `read` applied to the best of the nodes that the options select, for the block to print (O1211).
@@ -111,7 +110,7 @@ def _unready_reason(monitor: Monitor, serverz: Entry) -> str:
         return ""
 
 
-def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:
+def read_from_best[Result](monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:
     """Return `read` applied to the leader, or else to a ready node. If that node fails, try the best remaining one."""
     remaining = list(monitors)
     while True:

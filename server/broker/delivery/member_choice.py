@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, MutableMapping
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush, heapreplace
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from store.entries.holders import SLOT_MAX
 
@@ -48,10 +48,7 @@ class Candidate:
     """The heap entry: pending count, round-robin position and slot in one integer. NO_KEY if the member is full."""
 
 
-C = TypeVar("C", bound=Candidate)
-
-
-class MemberChoice(Generic[C]):
+class MemberChoice[C: Candidate]:
     """Tracks the available members of one queue group, and chooses among them by load."""
 
     __slots__ = ("_capacity", "_changed", "_heap", "_held", "_rank", "members")

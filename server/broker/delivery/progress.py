@@ -1,9 +1,9 @@
 """Tracks how far the Raft log lags behind the dispatchers, and whose progress goes into the next entry (B253)."""
 
 from dataclasses import dataclass, field
-from typing import Final, Generic
+from typing import Final
 
-from server.broker.delivery.scheduler import S
+from server.broker.delivery.scheduler import Schedulable
 from server.broker.ingest.batches import Batches
 from store.entries.operations import GroupProgress, Operation, Progress, SetDelays, Unsubscribe
 from store.machine.state import QueueGroup, Subscription
@@ -53,7 +53,7 @@ class LogPosition:
 
 
 @dataclass(slots=True)
-class ProgressQueue(Generic[S]):
+class ProgressQueue[S: Schedulable]:
     """The dispatchers with progress that is not in a log entry yet, by subscription or queue group ID."""
 
     batches: Batches

@@ -9,7 +9,7 @@ neither PubAcks nor the subscribers that keep up.
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from server.broker.delivery.alarms import Alarms
 from server.broker.loading import after_load
@@ -45,11 +45,8 @@ class _Pause:
         self.shell.call_later(self.delay_s, callback)
 
 
-S = TypeVar("S", bound=Schedulable)
-
-
 @dataclass(slots=True)
-class Scheduler(Generic[S]):
+class Scheduler[S: Schedulable]:
     """Queues the leader's work of delivering messages to subscribers, and runs it in short slices on the event loop."""
 
     shell: Shell

@@ -13,7 +13,7 @@ import secrets
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from raft.membership import Member
 from raft.messages import CatchUpReply, CatchUpRequest
@@ -23,8 +23,6 @@ from store.lmdb.reading.load import Tables
 from store.lmdb.snapshots.supply import NumberedPart
 from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from store.machine.range_digests import Digests
-
-T = TypeVar("T")
 
 WINDOW: Final = 3
 """The most replies of a call that may be outstanding."""
@@ -47,7 +45,7 @@ DIGESTS_TABLE: Final = b"digests"
 """Each row has a big-endian channel ID, and the next piece of that channel's digests."""
 
 
-async def gradually(items: Iterable[T]) -> AsyncIterator[T]:
+async def gradually[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield a snapshot of `items`, and let the event loop run in between."""
     for count, item in enumerate(list(items), 1):
         yield item

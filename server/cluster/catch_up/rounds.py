@@ -33,7 +33,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import closing
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from raft.journal.trailing import SNAPSHOT_HOLD_BYTES
 from server.cluster.catch_up.calls import TOGETHER_MAX, Caller, ObstacleError, gradually
@@ -51,7 +51,6 @@ from store.machine.state import Channel, State
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 ROUND_S: Final = 3.0
 """The time after which a round ends, so that the member learns what the leader has added and removed.
@@ -251,7 +250,7 @@ class Rounds:
         self._meter.missing_bytes -= gained_bytes
         return rest
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await asyncio.wrap_future(self._thread.submit(work))
 
 

@@ -16,7 +16,6 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
-from typing import TypeVar
 
 from server.cluster.catch_up.calls import Caller, ObstacleError, gradually
 from server.cluster.catch_up.target import CatchUpTarget
@@ -30,13 +29,11 @@ from store.machine.range_digests import Digests
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 
 async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor) -> None:
     """Return once the store durably has only the leader's messages. Raises ObstacleError, StoreError or OSError."""
 
-    def in_thread(work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    def in_thread[T](work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         return asyncio.wrap_future(thread.submit(work, *arguments))
 
     state = target.store.state

@@ -4,7 +4,7 @@ The result is a list of consecutive ranges of channel sequences, each with a *fi
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from server.extensions.jetstream.frames import stamp_of
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
@@ -18,10 +18,10 @@ OVERHEAD_MAX_BYTES: Final = 1024
 
 _USUAL_HEADERS: Final = b"\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n"
 
-Copy: TypeAlias = tuple[int, bytes, bytes]
+type Copy = tuple[int, bytes, bytes]
 """A message read from the stream: its stream sequence minus the mirror's offset, its headers and its payload."""
 
-Range: TypeAlias = tuple[Finding, int, int]
+type Range = tuple[Finding, int, int]
 """A finding, and the first and last of the consecutive channel sequences that have it."""
 
 

@@ -5,7 +5,7 @@ transition that a table does not list is a bug.
 """
 
 from enum import Enum, auto
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 
 class BridgeStage(Enum):
@@ -36,7 +36,7 @@ class BridgeEvent(Enum):
     """The channel is not served here."""
 
 
-Table: TypeAlias = dict[BridgeStage, dict[BridgeEvent, BridgeStage]]
+type Table = dict[BridgeStage, dict[BridgeEvent, BridgeStage]]
 
 _FAULTS: Final = {BridgeEvent.INTERRUPTED: BridgeStage.CHECKING, BridgeEvent.ERROR: BridgeStage.FAILED}
 _MIRROR_FAULTS: Final = {**_FAULTS, BridgeEvent.GONE: BridgeStage.ENDED}

@@ -6,9 +6,7 @@ All samples of a metric must directly follow its `HELP` and `TYPE` lines.
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, Generic, TypeVar
-
-Stats = TypeVar("Stats")
+from typing import Final
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -41,14 +39,14 @@ class Metric:
 
 
 @dataclass(frozen=True, slots=True)
-class MetricReader(Generic[Stats]):
+class MetricReader[Stats]:
     """A single-sample metric, and the function that reads its value from a statistics object."""
 
     metric: Metric
     read: Callable[[Stats], float]
 
 
-def format_metrics(readers: Iterable[MetricReader[Stats]], stats: Stats, *label_values: str) -> str:
+def format_metrics[Stats](readers: Iterable[MetricReader[Stats]], stats: Stats, *label_values: str) -> str:
     """Read each metric from `stats` and format it with its header. All samples get the same label values."""
     return "".join(
         f"{reader.metric.head()}{sample(reader.metric, label_values, reader.read(stats))}" for reader in readers

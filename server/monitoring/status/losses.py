@@ -6,7 +6,7 @@ module must stay cheap to import.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from server.broker.recent_counts import ConsumerNames, RecentCount
 from server.extensions.jetstream.status import MirrorOrSource
@@ -16,8 +16,6 @@ from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import QueueGroup, State, Subscription
-
-Item = TypeVar("Item")
 
 CONSUMER_US: Final = 1.5
 COUNTED_US: Final = 0.03
@@ -121,7 +119,7 @@ class LossTotals:
         yield from visit(list(self.by_key), forget, CONSUMER_US)
 
 
-def visit(items: Sequence[Item], action: Callable[[Item], None], cost_us: float) -> Fragments:
+def visit[Item](items: Sequence[Item], action: Callable[[Item], None], cost_us: float) -> Fragments:
     """Call `action` for each item, which takes about `cost_us`, and yield after each `CHUNK_US` of work."""
     size = int(CHUNK_US / cost_us)
     for start in range(0, len(items), size):

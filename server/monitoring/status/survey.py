@@ -8,7 +8,7 @@ loop run. The state can change at each yield, so the survey iterates over copies
 
 from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.arrivals import AHEAD_MAX_NS
@@ -40,8 +40,6 @@ from .meters import Meters
 from .problems import REFUSALS, SAME_KIND_MAX, copy_name
 from .stuck_search import StuckSearch
 
-Item = TypeVar("Item")
-
 ROWS_MAX: Final = 50
 """The most mirrors and sources, and the most moves, that a survey lists. It counts all of them."""
 
@@ -49,7 +47,7 @@ CHANNEL_US: Final = 0.2
 
 
 @dataclass(slots=True)
-class _Worst(Generic[Item]):
+class _Worst[Item]:
     """Keeps the `size` items with the highest rank, without sorting all items at once."""
 
     size: int

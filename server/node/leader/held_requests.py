@@ -9,7 +9,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -24,7 +24,7 @@ from stan_common.memory_budget import scaled
 
 logger = logging.getLogger(__name__)
 
-Subscription: TypeAlias = tuple[str, bool]
+type Subscription = tuple[str, bool]
 """The subject of a NATS subscription, and whether it receives only new messages."""
 
 HELD_MAX_BYTES: Final = scaled(64 * 1024 * 1024, at_least=8 * 1024 * 1024)

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from raft.node import RaftNode
 from raft.node.follow_ups import FollowUps
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RECHECK_S: Final = 0.05
 """The interval in seconds at which the lease is polled after the shell itself has found it expired.
@@ -306,7 +305,7 @@ class LeaderShell:
 
         return self.loop.create_task(self.guard(supervised))
 
-    async def guard(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def guard[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Await `work()`, pausing it while the lease has lapsed. Cancel the calling task if the leadership stops."""
         task = asyncio.current_task()
         if task is None or self.is_stopping:
@@ -319,7 +318,7 @@ class LeaderShell:
             del self._tasks[task]
 
     @types.coroutine
-    def _step_through(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+    def _step_through[T](self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
         """Await `coroutine`, but resume it only while the lease is valid, or to deliver a cancellation."""
         step: Callable[[], object] = partial(coroutine.send, None)
         error: BaseException | None = None
@@ -374,7 +373,7 @@ class LeaderShell:
             others_ns = self.monotonic_ns() - paused_ns
         await self._notice_end()
 
-    async def wait(self, begin: Callable[[Callable[[T], None]], object]) -> T:
+    async def wait[T](self, begin: Callable[[Callable[[T], None]], object]) -> T:
         """Call `begin(callback)`, and return the first value that is passed to `callback`."""
         future: asyncio.Future[T] = self.loop.create_future()
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import lmdb
 
@@ -41,8 +41,6 @@ from store.lmdb.snapshots.sequential_copy import SequentialCopy
 
 COPY_TRIES: Final = 5
 """Maximum number of attempts to read the store while its files are being replaced, which is rare."""
-
-Result = TypeVar("Result")
 
 
 class UnprotectedReadError(StoreError):
@@ -116,13 +114,13 @@ def _with_databases(environment: Environment) -> Environment:
     )
 
 
-def _read(directory: Path, user: Owner | None, action: Callable[[Environment], Result]) -> Result:
+def _read[Result](directory: Path, user: Owner | None, action: Callable[[Environment], Result]) -> Result:
     with _reading(directory, user, lambda environment: nullcontext(action(environment))) as result:
         return result
 
 
 @contextmanager
-def _reading(
+def _reading[Result](
     directory: Path, user: Owner | None, begin: Callable[[Environment], AbstractContextManager[Result]]
 ) -> Iterator[Result]:
     """Open the store and enter `begin`. If the files were replaced meanwhile, discard its result or error and retry."""

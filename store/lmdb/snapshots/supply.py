@@ -4,7 +4,7 @@ import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import repeat, takewhile
-from typing import Final, TypeVar
+from typing import Final
 
 from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError, StoreError
@@ -17,8 +17,6 @@ from store.lmdb.reading.reader import CommitReader
 from store.lmdb.reading.tree import IRREGULAR, Tree
 from store.lmdb.snapshots.snapshot import SharedEnvironment
 from store.machine.catch_up import FetchedPart, MissingRange, PartKind
-
-T = TypeVar("T")
 
 ITEM_BYTES: Final = 256
 """What a block or a record counts in a batch besides its size, which limits the number of tiny ones."""
@@ -129,7 +127,7 @@ class CatchUpSource:
         return FetchedPart(PartKind.BLOCK, len(common), block.cut(data, block_seq, common))
 
 
-def batches(items: Iterable[T], size_of: Callable[[T], int], batch_bytes: int) -> Iterator[list[T]]:
+def batches[T](items: Iterable[T], size_of: Callable[[T], int], batch_bytes: int) -> Iterator[list[T]]:
     """Yield `items` in lists, each of which ends with the item that takes it to `batch_bytes`."""
     batch, size = [], 0
     for item in items:

@@ -3,7 +3,7 @@
 from io import FileIO
 from mmap import PAGESIZE
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from store.entries import block
 from store.errors import CorruptionError
@@ -13,7 +13,7 @@ from store.lmdb.environment import DATA_FILE
 from store.lmdb.pages import CommitPages
 from tests.simulation.host import Host
 
-MessageId: TypeAlias = tuple[int, int]
+type MessageId = tuple[int, int]
 """A channel ID and a sequence."""
 
 RECORDS: Final = tuple(name for name in layout.DATABASES if name != layout.MESSAGES)

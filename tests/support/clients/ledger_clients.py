@@ -6,15 +6,13 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from server.protocol import stan_pb2 as pb
 from tests.support.checkers.ledger import Ledger, duplicated
 from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.network.raw_nats import NoRespondersError
 from tests.support.stores.compression import compressible_bytes
-
-T = TypeVar("T")
 
 NOT_LEADER: Final = "node is not the leader"
 DEADLINE_S: Final = 120
@@ -63,7 +61,7 @@ class Channel:
                 assert skipped_s - self.sent_s[lost] >= self.max_age_s, f"{self.name}: message {lost} is lost"
 
 
-async def answered(request: Callable[[], Awaitable[T]]) -> T:
+async def answered[T](request: Callable[[], Awaitable[T]]) -> T:
     """Repeat a request until a leader answers it."""
     async with asyncio.timeout(DEADLINE_S):
         while True:

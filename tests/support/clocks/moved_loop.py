@@ -9,13 +9,11 @@ from asyncio import events
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from heapq import heappop, heappush
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 NS: Final = 1_000_000_000
 
 START_NS: Final = 1000 * NS
-
-_T = TypeVar("_T")
 
 
 class Call:
@@ -142,7 +140,7 @@ class MovedLoop(asyncio.AbstractEventLoop):
             self.run()
         self.now_ns = max(self.now_ns, end_ns)
 
-    def run_task(self, coroutine: Coroutine[Any, Any, _T], *, within_s: float = 60.0) -> _T:
+    def run_task[T](self, coroutine: Coroutine[Any, Any, T], *, within_s: float = 60.0) -> T:
         """Run `coroutine` to completion, advancing the clock from timer to timer. Raises TimeoutError."""
         task = self.create_task(coroutine)
         end_ns = self.now_ns + round(within_s * NS)
@@ -202,7 +200,7 @@ class MovedLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Coroutine[Any, Any, _T], **options: Any) -> asyncio.Task[_T]:
+    def create_task[T](self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         return asyncio.Task(coro, loop=self, **options)
 
     def get_debug(self) -> bool:

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 from types import TracebackType
-from typing import Final, Generic, Protocol, Self, TypeVar
+from typing import Final, Protocol, Self
 
 from tests.support.cluster import leadership
 from tests.support.servers.processes import START_TIMEOUT_S, LoggedProcess, wait_until
@@ -24,10 +24,7 @@ class Member(Protocol):
         """The term in which the node leads, or 0."""
 
 
-N = TypeVar("N", bound=Member)
-
-
-class ClusterBase(Generic[N]):
+class ClusterBase[N: Member]:
     """A cluster of real processes. Use it as a context manager, or call `start` and `close`."""
 
     nodes: dict[str, N]

@@ -3,11 +3,9 @@
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Final, TypeVar
+from typing import Final
 
 from tests.support.cluster.namespaces import enter_namespace
-
-T = TypeVar("T")
 
 END_TIMEOUT_S: Final = 10.0
 
@@ -26,7 +24,7 @@ class ClientLoop:
         if self._failure is not None:
             raise self._failure
 
-    def call(self, work: Coroutine[object, object, T], *, timeout_s: float | None) -> T:
+    def call[T](self, work: Coroutine[object, object, T], *, timeout_s: float | None) -> T:
         """Run a coroutine on the client loop and return its result. On timeout, cancel it and raise TimeoutError.
 
         The coroutine's own exceptions propagate.

@@ -3,7 +3,6 @@
 import random
 from collections.abc import Coroutine
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from tests.support.checkers.history import Violation
 from tests.support.cluster.client_loop import ClientLoop
@@ -11,8 +10,6 @@ from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.load import Load
 from tests.support.cluster.node import Node
 from tests.support.servers.log_reader import WaitError
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -31,7 +28,7 @@ class Scene:
     def nodes(self) -> list[Node]:
         return list(self.cluster.nodes.values())
 
-    def call(self, work: Coroutine[object, object, T], *, timeout_s: float) -> T:
+    def call[T](self, work: Coroutine[object, object, T], *, timeout_s: float) -> T:
         """Run a coroutine on the client loop and wait for it."""
         return self.loop.call(work, timeout_s=timeout_s)
 

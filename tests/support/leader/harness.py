@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from types import MappingProxyType, SimpleNamespace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
@@ -45,8 +45,6 @@ from tests.support.network.nats_wire import Frame, encode_message, parse_frames,
 CLUSTER_ID = "test-cluster"
 EPOCH_NS = 1_700_000_000 * NS
 MAX_PAYLOAD = 1024 * 1024
-
-_M = TypeVar("_M", bound=Message)
 
 
 class LogEntry(NamedTuple):
@@ -533,7 +531,7 @@ class Leader:
         self.frames_read = [frame for frame in self.frames_read if frame.subject != subject]
         return taken
 
-    def answer(self, subject: str, kind: type[_M]) -> _M:
+    def answer[M: Message](self, subject: str, kind: type[M]) -> M:
         """Assert that exactly one frame was sent to `subject`, and return it decoded as `kind`."""
         frames = self.take(subject)
         assert len(frames) == 1, (subject, frames)

@@ -8,7 +8,7 @@ import time
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID
 from tests.support.monitoring.pages import page
@@ -26,14 +26,12 @@ INACTIVITY: Final = 'idle: {max_inactivity: "400ms"}'
 SMALL_FILES: Final = "slice_max_msgs: 4, compact_interval: 1, compact_min_size: 1, compact_frag: 10"
 OUR_TIMEOUTS: Final = 'cluster {raft_heartbeat_timeout: "1s", raft_election_timeout: "1s", raft_lease_timeout: "900ms"}'
 
-_T = TypeVar("_T")
-
 
 class ViolationError(Exception):
     """A server has broken a rule of the migration, or differs from the reference."""
 
 
-async def until(condition: Callable[[], _T], what: str, timeout_s: float = TIMEOUT_S) -> _T:
+async def until[T](condition: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S) -> T:
     """Poll until `condition` returns a true value, and return it. Clients keep running meanwhile."""
     deadline = time.monotonic() + timeout_s
     while not (result := condition()):

@@ -5,7 +5,6 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -19,8 +18,6 @@ from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume, read_volume
 from tests.support.stores.snapshot_threads import await_removals
 from tests.unit.store.lmdb.compaction_steps import apply
-
-T = TypeVar("T")
 
 snapshots_of = partial(Snapshots, request_scrub=lambda: None, may_mend=lambda: False)
 
@@ -40,7 +37,7 @@ def opened(home: Path, node_id: str) -> NodeStorage:
     )
 
 
-async def ended(start: Callable[[Callable[[T | BaseException], None]], None]) -> T:
+async def ended[T](start: Callable[[Callable[[T | BaseException], None]], None]) -> T:
     """Return the result that `start` reports on the event loop's thread, or raise it if it is an error."""
     result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     thread = threading.current_thread()
