@@ -27,7 +27,7 @@ from server.nats.embedded.command import config_text
 from server.node.component_options import child_config
 from tests.unit.server.config.nats_judge import judge
 
-type Schema = "str | Mapping[str, Schema] | Sequence[Schema]"
+type Schema = str | Mapping[str, Schema] | Sequence[Schema]
 """The text of a valid value, the keys of a block, or the items of an array."""
 
 _LOGIN: Final = {"user": "ann", "username": "ann", "pass": "hush", "password": '"hush"', "timeout": "2"}
