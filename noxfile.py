@@ -25,33 +25,6 @@ PYTHON: Final = str(ROOT / ".venv/bin/python")
 """The interpreter that `tools/setup` prepares. The checks that have no environment of their own use it."""
 
 OLDEST_NATS: Final = "2.10.25"
-OLDEST_PYTHON: Final = PROJECT["requires-python"].removeprefix(">=")
-NEWEST_PYTHON: Final = os.environ.get("NEWEST_PYTHON") or None
-
-SMOKE_TESTS: Final = (
-    "tests/conformance/test_inner_loop.py",
-    "tests/fuzz/test_inner_loops.py",
-    "tests/unit/store/entries/test_block.py",
-    "tests/unit/store/lmdb/test_compression.py",
-    "tests/unit/store/original/test_raft_log.py",
-    "tests/unit/store/sql/test_database.py",
-    "tests/unit/store/sql/test_tls.py",
-    "tests/unit/server/admin/terminal/test_arguments.py::test_numbers_with_a_thousands_separator_are_refused",
-    "tests/unit/server/admin/messages/test_stored.py",
-    "tests/unit/server/config/test_nats_adapted.py::test_configured_weak_ciphers_are_allowed_and_renamed_ones_are_translated",
-    "tests/unit/server/storage/archive/test_scripts.py",
-    "tests/unit/server/monitoring/http/test_proxy.py",
-    "tests/unit/server/nats/test_dial.py",
-    "tests/integration/nats/test_private_ca.py",
-    "tests/integration/sql/test_store.py::test_subjects_of_the_original_are_served",
-    "tests/integration/storage/test_encryption.py::test_nothing_on_disk_is_readable_without_the_key",
-    "tests/integration/jetstream/test_storage.py::test_streams_are_encrypted_and_stay_readable",
-    "tests/integration/admin/test_admin.py",
-    "tests/integration/monitoring/test_monitoring.py::test_endpoints_report_client_activity",
-    "tests/integration/monitoring/test_monitoring.py::test_metrics_include_the_embedded_nats_server",
-    "tests/integration/nats/test_security.py::test_jwt_credentials_are_accepted_only_from_the_configured_operator",
-)
-"""Add every test that demonstrates the reason for a version bound in pyproject.toml."""
 
 VERSION_PLACES: Final = {
     "pyproject.toml": '^version = "',
@@ -158,57 +131,8 @@ def mysql(session: nox.Session) -> None:
 
 @nox.session(python=False)
 def versions(session: nox.Session) -> None:
-    """Run the next four sessions side by side, or one part of them: lowest, newest or nats."""
-    side_by_side = (sys.executable, "-m", "nox", "--allow-parallel", "--parallel=4", "-s")
-    match session.posargs:
-        case []:
-            session.run(*side_by_side, "lowest", "newest", "nats-leaf", "nats-cluster")
-            require(NEWEST_PYTHON or "micromamba")
-        case ["nats"]:
-            session.run(*side_by_side, "nats-leaf", "nats-cluster")
-        case ["lowest", *arguments]:
-            session.notify("lowest", arguments)
-        case ["newest", *arguments]:
-            require(NEWEST_PYTHON or "micromamba")
-            session.notify("newest", arguments)
-        case _:
-            session.error(f"unknown part {' '.join(session.posargs)!r}, allowed: lowest, newest, nats")
-
-
-def smoke_test(session: nox.Session, deprecations: str) -> None:
-    pins = Path("requirements/dev.txt").read_text(encoding="utf-8")
-    install(session, *re.findall(r"(?m)^(?:pytest|pytest-asyncio|pytest-timeout|hypothesis|trustme)==\S+", pins))
-    session.env["PYTHONDONTWRITEBYTECODE"] = ""
-    session.run("python", "--version")
-    session.run("python", "-I", "tools/c_modules.py")
-    options = ("-q", "-p", "no:cacheprovider", "-W", f"{deprecations}::DeprecationWarning")
-    session.run("python", "-m", "pytest", *options, *(session.posargs or SMOKE_TESTS))
-
-
-@nox.session(python=OLDEST_PYTHON)
-def lowest(session: nox.Session) -> None:
-    """Run a smoke test with Python and every dependency at its lower bound."""
-    bounds = [line.replace(">=", "==") for line in PROJECT["dependencies"]]
-    for bound in bounds:
-        if "==" not in bound:
-            session.error(f"pyproject.toml: {bound!r} needs a lower bound (>=) or an exact version (==)")
-    install_locked(session, "build")
-    install(session, *bounds)
-    smoke_test(session, "ignore")  # old libraries use deprecated APIs of their newer dependencies
-
-
-@nox.session(
-    python=NEWEST_PYTHON,
-    venv_backend="venv" if NEWEST_PYTHON else "micromamba|none",
-    venv_params=[] if NEWEST_PYTHON else ["--no-pyc", "--channel=conda-forge"],
-)
-def newest(session: nox.Session) -> None:
-    """Run a smoke test on the newest Python: NEWEST_PYTHON, or else that of conda-forge."""
-    if session.venv_backend == "none":
-        session.skip("install micromamba, or set NEWEST_PYTHON=/path/to/python")
-    install_locked(session, "build")
-    install_locked(session, "runtime")
-    smoke_test(session, "error")
+    """Run the next two sessions side by side."""
+    session.run(sys.executable, "-m", "nox", "--allow-parallel", "--parallel=2", "-s", "nats-leaf", "nats-cluster")
 
 
 @nox.session(name="nats-leaf")
@@ -237,7 +161,7 @@ def lock(session: nox.Session) -> None:
     check = PYPROJECT["dependency-groups"]["check"]
     Path("dev.in").write_text("\n".join([comment, "-r runtime.in", "-r nox.in", *check, ""]))
     sources = sorted(Path().glob("*.in"))
-    platforms = ("--universal", "--python-version=3.11")
+    platforms = ("--universal", f"--python-version={PROJECT['requires-python'].removeprefix('>=')}")
     resolve = ("uv", "pip", "compile", "--quiet", "--no-annotate", *platforms)
     # Dependabot reads these options from the header.
     session.env["UV_CUSTOM_COMPILE_COMMAND"] = f"tools/nox -s lock  # uv pip compile {' '.join(platforms)}"

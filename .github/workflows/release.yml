@@ -63,6 +63,9 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version-file: .python-version
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           path: dist
@@ -78,7 +81,7 @@ jobs:
   # The images are not rebuilt, so the registry gets the archives that the maintainer has reviewed.
   push-images:
     if: github.event_name == 'release'
-    runs-on: ubuntu-24.04 # it includes skopeo and Python 3.12
+    runs-on: ubuntu-24.04 # it includes skopeo
     timeout-minutes: 30
     permissions:
       contents: read
@@ -87,6 +90,9 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version-file: .python-version
       - name: Push the release's images
         env:
           GH_TOKEN: ${{ github.token }}

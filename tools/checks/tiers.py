@@ -159,7 +159,7 @@ def full_steps() -> list[Step]:
         Step("deploy", nox_session("deploy"), slots=2, is_optional=True),
         Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
         Step("environment", (*PYTEST, *campaign, *IN_ENVIRONMENT), environment, slots=2),
-        Step("versions", nox_session("versions"), slots=2, is_optional=True),
+        Step("versions", nox_session("versions"), slots=2),
     ]
 
 
