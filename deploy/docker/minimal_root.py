@@ -21,22 +21,10 @@ from pathlib import Path
 DPKG = Path("/var/lib/dpkg")
 STANDARD_LIBRARY = Path(sysconfig.get_path("stdlib"))
 
-DEVELOPMENT_TOOLS = ("site-packages", "ensurepip", "venv", "config-*", "idlelib", "lib2to3", "test", "turtledemo")
+DEVELOPMENT_TOOLS = ("site-packages", "ensurepip", "venv", "config-*", "idlelib", "test", "turtledemo")
 """The omitted directories of the standard library. The first two contain pip."""
 
-UNUSED_MODULES = (
-    "_bz2",
-    "_crypt",
-    "_curses",
-    "_dbm",
-    "_gdbm",
-    "_lzma",
-    "_sqlite3",
-    "_tkinter",
-    "_uuid",
-    "nis",
-    "readline",
-)
+UNUSED_MODULES = ("_bz2", "_curses", "_dbm", "_gdbm", "_lzma", "_sqlite3", "_tkinter", "_uuid", "readline")
 """The name prefixes of the omitted extension modules. Each would add a system library that the server does not need."""
 
 SYSTEM_FILES = (

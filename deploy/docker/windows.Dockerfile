@@ -2,7 +2,7 @@
 # The image for Windows containers. See docs/reference/builds.md. CI has no Windows machine and does not build this image.
 #
 #     docker build -f deploy/docker/windows.Dockerfile -t nats-streaming-server .
-ARG BASE_IMAGE=docker.io/library/python:3.13-windowsservercore-ltsc2022
+ARG BASE_IMAGE=docker.io/library/python:3.15-windowsservercore-ltsc2022
 FROM ${BASE_IMAGE}
 LABEL org.opencontainers.image.title="nats-streaming-server" `
       org.opencontainers.image.version="0.16.0" `

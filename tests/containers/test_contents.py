@@ -22,9 +22,11 @@ SERVER = "opt/nats-streaming-server"
 IMPORT_EVERYTHING = """
 import importlib, pkgutil
 for name in ("server", "store", "raft", "stan_common"):
-    for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
-        if not module.name.endswith("__main__"):
-            importlib.import_module(module.name)
+    for found in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
+        if not found.name.endswith("__main__"):
+            module = importlib.import_module(found.name)
+            for attribute in dir(module):
+                getattr(module, attribute)  # resolves a lazy import
 import nacl.signing, nkeys, rich.markdown, rich.traceback, typer.rich_utils
 """
 
@@ -161,6 +163,7 @@ def test_minimal_image_imports_every_module_of_the_server_from_valid_bytecode() 
     python = ("podman", "run", "--rm", "--network", "none", "--entrypoint", "python", MINIMAL)
     log = run(*python, "-v", "-W", "error::RuntimeWarning", "-c", IMPORT_EVERYTHING).stderr
     assert "import 'psycopg_binary.pq'" in log
+    assert "import '_zstd'" in log
     assert re.findall(r"(?m)^# code object from (.*\.py)$", log) == []
 
 

@@ -27,6 +27,7 @@ from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.steady_load import CHANNEL, SteadyLoad
 from tests.support.network.certificates import write_authority, write_certificate
 from tests.support.servers.divided_channels import publish_to_all
+from tests.support.servers.releases import NEWEST
 
 pytestmark = [
     pytest.mark.skipif(not PROGRAMS, reason="the programs of Kubernetes are not there"),
@@ -37,7 +38,6 @@ NAMESPACE: Final = "nats-streaming"
 CLUSTER_ID: Final = "stan"
 MANUAL: Final = "docs/operate/kubernetes.md"
 DETAILS: Final = "docs/reference/kubernetes.md"
-PREVIOUS_RELEASE = "6463e47d"
 NODES: Final = ("stan-0", "stan-1", "stan-2")
 GROUPS: Final = ("eu", "us", "asia")
 SERVED: Final = 100
@@ -414,7 +414,7 @@ def test_standalone_server_that_has_lost_its_volume_is_restored_from_the_manual(
 @pytest.mark.timeout(900)
 def test_obstacles_to_the_jobs_of_a_server_of_the_previous_release_are_overcome(installation: Installation) -> None:
     cluster, kubectl = installation.cluster, installation.kubectl
-    cluster.add_release(PREVIOUS_RELEASE, "previous")
+    cluster.add_release(NEWEST, "previous")
     backups = cluster.create_shared_claim(NAMESPACE, "copies")
     kubectl("delete", "pvc", "stan-backups")
 
@@ -481,7 +481,7 @@ def test_obstacles_to_the_restore_of_a_cluster_are_overcome(
 ) -> None:
     """A policy requires metadata, a machine is dead, awk is BusyBox's, and the Jobs have the previous image."""
     cluster, kubectl = installation.cluster, installation.kubectl
-    cluster.add_release(PREVIOUS_RELEASE, "previous")
+    cluster.add_release(NEWEST, "previous")
     require_metadata(cluster)
     request.addfinalizer(partial(cluster.kubectl, "delete", "validatingadmissionpolicybinding/team"))
     (tmp_path / "awk").symlink_to(shutil.which("busybox") or pytest.skip("needs busybox: run tools/setup all"))
