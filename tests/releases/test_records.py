@@ -27,21 +27,7 @@ RECORDED = {
     for name, parts in json.loads(path.read_text()).items()
 }
 
-UNRELEASED: dict[str, Parts] = {
-    "doubtful backup": {
-        "backup": b'data{"cluster_id": "prod", "node_id": "a", "index": 9, "term": 2, '
-        b'"created": "2026-12-31T12:00:00Z", "data_bytes": 4, "omitted_streams": null, "omitted_consumers": null, '
-        b'"release": "0.16.0", "doubts": {"stopped": "no server is running"}, "owner_id": 1000}'
-        b"\xfb\x00\x00\x00\x01\x00\x00\x00\x9c\xd4\xe3\x98STANBKUP"
-    },
-    "stan-accounts.json": {"stan-accounts.json": b'{"accounts": ["$G"]}\n'},
-    "jetstream.publishers": {"jetstream.publishers": b"closed source"},
-    "cluster backup": {"cluster-backup.json": b'{"cluster": "0123456789ab", "node": "b", "time": 86400}\n'},
-    "backup attempt": {
-        "backup-attempt.json": b'{"store": "0123456789abcdef0123456789abcdef", "first": "1970-01-02T00:00:00Z", '
-        b'"piped": "1970-01-02T00:00:00Z"}\n'
-    },
-}
+UNRELEASED: dict[str, Parts] = {}
 """The bytes that the page declares for the samples that no release has recorded yet."""
 
 EXPECTED = RECORDED | {("unreleased", name): parts for name, parts in UNRELEASED.items()}
@@ -87,7 +73,6 @@ def read_databases(path: Path) -> dict[bytes, dict[bytes, bytes]]:
 @pytest.mark.parametrize("commit", [*OLDER, NEWEST])
 def test_records_in_a_released_backup_are_encoded_as_before(commit: str, tmp_path: Path) -> None:
     with tarfile.open(HERE / commit / "backup.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(tmp_path)
     with (tmp_path / "data.mdb").open("wb") as copy:
         manifest = read_backup(tmp_path / "backup", copy)

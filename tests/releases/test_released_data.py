@@ -22,7 +22,7 @@ from server.protocol import stan_pb2 as pb
 from tests.releases.streams import RETRIED, numbered, publish_to_stream, pull, read_stream, request
 from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.cluster.agreement import end_alike
-from tests.support.commands.admin_process import stan_admin
+from tests.support.commands.admin_process import in_process, stan_admin
 from tests.support.monitoring.pages import page, wait_page
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.raw_nats import RawNats
@@ -52,7 +52,6 @@ def options(tmp_path: Path) -> Sequence[str]:
 
 def extracted(release: str, name: str, folder: Path) -> Path:
     with tarfile.open(HERE / release / f"{name}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(folder)
     return folder / name
 
@@ -117,7 +116,7 @@ async def test_data_directory_of_a_single_node_opens(
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-@pytest.mark.parametrize("release", ["37aae69", "3ce1770", "be0a78b", "0f7c708", "6463e47"])
+@pytest.mark.parametrize("release", ["37aae69", "3ce1770", "be0a78b", "0f7c708", "6463e47", "0835e70"])
 async def test_compressed_and_encrypted_store_opens(release: str, options: Sequence[str], tmp_path: Path) -> None:
     place = extracted(release, "compressed", tmp_path) / "store"
     key = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": "released-key"}
@@ -223,6 +222,41 @@ async def test_jetstream_mirrors_and_sources_resume_where_an_earlier_release_sto
         assert consumer["num_ack_pending"] == len(unacknowledged)
         logged = [line for line in server.log.splitlines() if "STREAM:" in line and BAD_LINE.search(line)]
         assert [line for line in logged if not any(text in line for text in RETRIED)] == []
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+@pytest.mark.parametrize("release", ["0835e70"])
+async def test_migration_to_jetstream_continues(release: str, tmp_path: Path) -> None:
+    """The durable `billing` of each channel has acknowledged 10 of 20 messages, and has moved to a consumer.
+
+    `mirrored` still has STAN publishers. Those of `switched` have moved, and have written five more messages to its
+    stream. `jobs` is a work queue, whose unfinished jobs only its stream has.
+    """
+    folder, expected = extracted(release, "migrating", tmp_path), EXPECTED["migrating"]
+    name, options = expected["consumer"], ("-sc", str(folder / "stan.conf"))
+    with ServerProcess(directory=folder / "store", options=options, monitoring=True) as server:
+        durables = in_process("durables", "ls", "--json", "--monitor", server.monitoring_url).document
+        moved_to = {one["channel"]: one["moved_to"] for one in durables}
+        assert moved_to == {channel: f"{channel}/{name}" for channel in expected["consumer_backlog"]}
+
+        async with await RawClient.connect(server.url, "app") as client:
+            assert "publish refused" in (await client.publish("switched", b"refused")).error
+            await publish_to_stream(client.nats, "switched", b"new")
+            for channel in ("mirrored", "jobs"):
+                assert (await client.publish(channel, b"new")).error == ""
+
+            for channel, count in expected["stream_messages"].items():
+                stream = await read_stream(client.nats, channel, b"new")
+                reader = await client.subscribe(channel, start=pb.First)
+                await reader.wait_count(count + 1, timeout_s=DEADLINE_S)
+                assert [(one.sequence, one.data) for one in reader.received] == stream
+
+            for channel, backlog in expected["consumer_backlog"].items():
+                received = await pull(client.nats, f"{channel}.{name}", b"new")
+                assert [seq for seq, _ in received] == list(range(11, 11 + backlog + 1))
+        done = stan_admin("jetstream", "status", "--server", server.url)
+        assert done.status == 0, done
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The last release opens this one's data until a durable is moved, and never drops the mark of a moved durable."""
+"""Both releases keep the mark of a moved durable, whichever of them has moved it."""
 
 import asyncio
 from pathlib import Path
@@ -9,7 +9,7 @@ from tests.support.clients.jetstream import Application, jetstream_in
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.servers.cluster_groups import configuration
-from tests.support.servers.releases import Release, admin_of, assert_refuses_store, former
+from tests.support.servers.releases import Release, former
 from tests.support.servers.server_process import ServerProcess, StoreType
 from tests.support.stores.databases import created
 
@@ -46,9 +46,9 @@ def restart(server: ServerProcess, release: Release | None) -> None:
     server.start()
 
 
-@pytest.mark.spec("O693", "O701", "O1280")
+@pytest.mark.spec("O1280")
 @pytest.mark.parametrize("store", ["FILE", "SQL"])
-def test_rollback_works_until_a_durable_is_moved(former: Release, tmp_path: Path, store: StoreType) -> None:
+def test_rollback_works_before_and_after_a_durable_is_moved(former: Release, tmp_path: Path, store: StoreType) -> None:
     (tmp_path / "stan.conf").write_text(f"streaming {{ {MIRROR} }}")
     options = ("-c", str(tmp_path / "stan.conf"))
     if store == "SQL":
@@ -66,35 +66,19 @@ def test_rollback_works_until_a_durable_is_moved(former: Release, tmp_path: Path
 
         restart(server, None)
         move_durable(app)
-        if store == "FILE":
-            assert_refuses_store(former, server)
-            assert_refuses_backup(former, server, tmp_path)
-        else:
-            server.stop()
-            server.fork_host = former.host
-            server.spawn()
-            server.wait_for_log("Failed to start: sql: unsupported version: 7")
-            assert server.wait_end() == 1
+        restart(server, former)
+        assert consumers(server) == ["orders/billing"]
 
+        # The last release's leader and this release's tool undo the move, and repeat it.
+        back = app.admin("jetstream", "move-durable", "orders", "billing", "--back", "--yes")
+        assert (back.status, consumers(server)) == (0, [""]), back
+        move_durable(app)
         restart(server, None)
         assert consumers(server) == ["orders/billing"]
 
 
-def assert_refuses_backup(release: Release, server: ServerProcess, directory: Path) -> None:
-    restart(server, None)
-    backup, target = directory / "backup", directory / "restored"
-    made = in_process("backup", "--dir", str(server.directory), str(backup))
-    assert made.status == 0, made
-
-    restored = admin_of(release, "restore", str(backup), "--dir", str(target))
-    assert restored.status == 1, restored
-    assert "the feature set of store" in restored.err
-    assert not list(target.rglob("data.mdb"))
-
-
 @pytest.mark.spec("O1284")
-def test_channel_with_a_moved_durable_moves_only_to_an_upgraded_group(former: Release, tmp_path: Path) -> None:
-    """The recipient has one node, because the last release then accepts any feature level."""
+def test_mark_moves_with_its_channel_to_a_group_of_the_last_release_and_back(former: Release, tmp_path: Path) -> None:
     with jetstream_in(tmp_path) as nats:
 
         def group(name: str, channel: str) -> ServerProcess:
@@ -103,17 +87,12 @@ def test_channel_with_a_moved_durable_moves_only_to_an_upgraded_group(former: Re
             options += ("-cluster_log_path", str(tmp_path / f"{name}.log"))
             return ServerProcess(nats_url=nats.url, options=options, monitoring=True)
 
-        app, donor, recipient = Application(nats.url), group("eu", "orders"), group("us", "stock")
-        recipient.fork_host = former.host
-        with donor, recipient:
+        app, new, old = Application(nats.url), group("eu", "orders"), group("us", "stock")
+        old.fork_host = former.host
+        with new, old:
             leave_durable(app)
             move_durable(app)
-            refused = app.admin("channels", "move", "orders", "--to", "us")
-            assert refused.status == 1, refused
-            assert "its moved durables or publishers need feature level 7" in refused.err
-            assert app.publish("orders", "second") == ""
-
-            restart(recipient, None)
-            moved = app.admin("channels", "move", "orders", "--to", "us")
-            assert moved.status == 0, moved
-            assert consumers(recipient) == ["orders/billing"]
+            for name, recipient in (("us", old), ("eu", new)):
+                moved = app.admin("channels", "move", "orders", "--to", name)
+                assert moved.status == 0, moved
+                assert consumers(recipient) == ["orders/billing"]

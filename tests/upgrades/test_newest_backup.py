@@ -1,13 +1,12 @@
-"""The cluster's newest backup is known in a cluster with the last release, and needs no feature level."""
+"""The cluster's newest backup is known in a cluster with the last release."""
 
 import json
-import shutil
 
 import pytest
 
 from server.storage.directory.last_backup import CLUSTER_BACKUP_FILE
 from tests.support.commands.admin_process import in_process
-from tests.support.servers.releases import NEWEST_VERSION, admin_of, former, levels
+from tests.support.servers.releases import admin_of, former
 from tests.support.servers.three_nodes import ThreeNodes
 
 __all__ = ["former"]
@@ -23,17 +22,15 @@ def status(node):
     return row
 
 
-@pytest.mark.spec("O1455", "O1470")
+@pytest.mark.spec("O1455")
 def test_backup_of_a_node_of_the_last_release_is_remembered_and_permits_a_downgrade(former, tmp_path):
     cluster = ThreeNodes(is_patient=True, monitoring=True)
     old, new, downgraded = cluster.nodes.values()
     old.fork_host = former.host
     with cluster:
-        used = levels(new)[1]
         done = admin_of(former, "backup", "--dir", str(old.directory), str(tmp_path / "backup"))
         assert done.status == 0, done
         cluster.wait_until(lambda: has_record(downgraded) and has_record(new), "the record")
-        assert levels(new)[1] == used
 
         downgraded.stop()
         downgraded.fork_host = former.host
@@ -42,22 +39,4 @@ def test_backup_of_a_node_of_the_last_release_is_remembered_and_permits_a_downgr
         cluster.wait_until(lambda: status(new)["newest_backup_node"] == old.node_id, "the backup")
         time_s = status(old)["last_backup"]
         old.kill()
-        assert status(new)["newest_backup"] == time_s
-
-        # The last release still accepts the reports, which now have a further key.
-        def versions():
-            return {one["node_id"]: one["version"] for one in status(downgraded)["other_members"]}
-
-        cluster.wait_until(lambda: versions().get(new.node_id), "a report")
-        assert status(downgraded)["version"] == NEWEST_VERSION
-
-        # A script deletes the data by the names that the last release uses, and restores with that release.
-        new.kill()
-        shutil.rmtree(new.log_path)
-        for known in old.directory.iterdir():
-            if known.is_dir():
-                shutil.rmtree(new.directory / known.name, ignore_errors=True)
-            else:
-                (new.directory / known.name).unlink(missing_ok=True)
-        done = admin_of(former, "restore", str(tmp_path / "backup"), "--dir", str(new.directory))
-        assert done.status == 0, done
+        assert status(new)["newest_backup"] == status(downgraded)["newest_backup"] == time_s

@@ -1,4 +1,4 @@
-"""Tests a source in a cluster with nodes of the last release, which accepts publishes to its channel by default."""
+"""Tests a source in a cluster with nodes of the last release."""
 
 from pathlib import Path
 
@@ -15,8 +15,7 @@ REFUSED = 'stan: publish refused, the channel is filled only by jetstream source
 
 
 @pytest.mark.spec("O735")
-def test_only_the_leaders_default_decides_whether_a_publish_is_refused(former: Release, tmp_path: Path) -> None:
-    """A follower of this release keeps what an older leader has acknowledged, and the source continues after it."""
+def test_leaders_of_both_releases_continue_a_source_and_refuse_publishes(former: Release, tmp_path: Path) -> None:
     options = configure(tmp_path / "stan.conf", ["feed"], streaming=PATIENT)
     with jetstream_in(tmp_path) as nats:
         app = Application(nats.url)
@@ -32,11 +31,9 @@ def test_only_the_leaders_default_decides_whether_a_publish_is_refused(former: R
 
         expected = []
         with nodes:
-            for last, (name, error) in enumerate((("b", ""), ("a", REFUSED), ("b", "")), start=1):
+            for last, name in enumerate("bab", start=1):
                 lead(name)
-                assert app.publish("feed", f"published {last}") == error
-                if not error:
-                    expected.append(f"published {last}")
+                assert app.publish("feed", f"published {last}") == REFUSED
 
                 app.write("feed", f"copied {last}")
                 expected.append(f"copied {last}")

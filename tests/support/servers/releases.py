@@ -31,12 +31,13 @@ OLDER = (
     "3ce1770",
     "be0a78b",
     "0f7c708",
+    "6463e47",
 )
-NEWEST = "6463e47"
+NEWEST = "0835e70"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
-NEWEST_VERSION = "0.15.0"
-NEWEST_LEVEL = 6
+NEWEST_VERSION = "0.16.0"
+NEWEST_LEVEL = 7
 """The version and the feature level that the nodes of the last release announce."""
 
 
@@ -57,7 +58,6 @@ def former(tmp_path_factory: pytest.TempPathFactory) -> Release:
         pytest.skip(f"{' '.join(command)}: {done.stderr.decode()}")
     folder = tmp_path_factory.mktemp(NEWEST)
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(folder)
     variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: NEWEST}
     return Release(NEWEST, host_for("tests.support.servers.warm_release", **variables))

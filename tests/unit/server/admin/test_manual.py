@@ -12,8 +12,10 @@ CITED_BY_PREVIOUS_RELEASE = (
     "dead-letters",
     "groups/README",
     "groups/README recover-a-stale-copy",
+    "jetstream/README",
     "jetstream/storage after-a-full-disk",
     "jetstream/storage after-a-power-failure",
+    "jetstream/storage back-up-jetstream",
     "jetstream/storage move-streams-to-another-server-or-cluster",
     "jetstream/storage streams-fill-the-disk",
     "kubernetes operate",
@@ -39,7 +41,7 @@ CITED_BY_PREVIOUS_RELEASE = (
     "upgrade",
     "work-queues change-settings",
 )
-"""The pages and sections to which the errors and alerts of 0.15.0 refer."""
+"""The pages and sections to which the errors and alerts of 0.16.0 refer."""
 
 
 def current_names() -> set[str]:
