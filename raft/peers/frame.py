@@ -113,7 +113,7 @@ class NodeInfo:
     Nodes compare it to check that they agree on the initial members before they form a cluster.
     """
     release: str = ""
-    """The server's version, so that a later release can refuse a node by it. Release 0.15.0 sends `1` instead."""
+    """The server's version, so that a later release can refuse a node by it."""
     settings_digest: int = 0
     """Digest of the settings that should be identical on all members, or 0 if the node does not report one."""
     yields_settings: bool = False

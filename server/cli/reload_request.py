@@ -39,8 +39,6 @@ def request_reload(pid: int) -> ReloadResult | None:
     except (OSError, http.client.HTTPException) as error:
         return _unknown(f"the connection to the server failed ({error})")
 
-    if response.status == HTTPStatus.NOT_FOUND:
-        return None
     if response.status != HTTPStatus.OK:
         return _unknown(f"the server answered with HTTP status {response.status}")
     document = json.loads(body)

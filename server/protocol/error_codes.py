@@ -5,7 +5,6 @@ from typing import Final
 
 from server.errors import RequestError, ServerError
 from server.protocol import responses
-from server.protocol.local_socket import NOT_SERVED
 
 
 class ErrorCode(StrEnum):
@@ -50,16 +49,3 @@ class RefusedError(ServerError):
 def protocol_code(text: str) -> ErrorCode:
     """Return the code of an error that the data API shares with the streaming protocol, whose texts are fixed."""
     return _PROTOCOL_CODES.get(text, ErrorCode.REFUSED)
-
-
-def derive_code(text: str) -> ErrorCode:
-    """Return the code of an error from a server of release 0.15.0, which sends only the text."""
-    if text.startswith("unknown request "):
-        return ErrorCode.UNKNOWN_REQUEST
-    if text.startswith("unknown field "):
-        return ErrorCode.UNKNOWN_FIELD
-    if text.startswith("there is no channel "):
-        return ErrorCode.NO_CHANNEL
-    if text.endswith(NOT_SERVED):
-        return ErrorCode.NOT_SERVED
-    return protocol_code(text)

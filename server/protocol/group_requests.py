@@ -33,8 +33,6 @@ class GroupInfo(Reply):
     """The channels that this cluster group knows to have no owner. A long list is truncated."""
     stale: list[str]
     """The channels of which this cluster group keeps a stale copy. A long list is truncated."""
-    checks_moves: bool = False
-    """Always true. Without it, the `stan-admin` of release 0.15.0 does not check a channel move in a dry run."""
 
 
 class ReadGroup(Request[GroupInfo]):

@@ -31,7 +31,7 @@ It opens before the store does, so a standby has it too.
 RELOAD_PATH: Final = "/streaming/reload"
 """A POST to this path on the monitoring socket reloads the server, and returns a `ReloadResult` as a JSON object.
 
-The monitoring port never has it, and releases up to 0.15.0 answer with 404 (O1235).
+The monitoring port never has it (O1235).
 """
 
 CREDENTIALS: Final = struct.Struct("iII")

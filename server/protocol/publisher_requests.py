@@ -22,8 +22,6 @@ class PublishersMove(Reply):
     """`BridgeStatus.lost`. It is stored, so a new leader reports it too."""
     trouble: str = ""
     """The error that currently delays the move, or ""."""
-    uses_new_level: bool = False
-    """Whether the move would be the first use of feature level 7, which rules out a rollback to release 0.15.0."""
 
 
 class PlanPublishersMove(Request[PublishersMove]):

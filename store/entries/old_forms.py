@@ -8,7 +8,7 @@ An old form logs the same change as extra fields of another operation:
 | SetMark | CloseClient without a client ID, with `added_mark` or `removed_mark` |
 | RecordGroupToken | a repetition of the log's InitCluster, with `other_group` and `other_token` |
 
-The old forms must stay readable, because journals contain them, and a leader of 0.15.0 writes them (O696).
+The old forms must stay readable, because journals contain them (O696).
 A store from before 0.5.0 may lack the marks and tokens of entries that it has applied. That is tolerable only
 because no operation's result depends on either. Do not add another form: give a new meaning a new operation.
 """

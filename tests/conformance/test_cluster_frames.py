@@ -209,4 +209,4 @@ def as_frame(source: Member, destination: str, *, sequence: int) -> Frame:
         destination_session=0,
         sequence=sequence,
     )
-    return Frame(header, encode_info(NodeInfo(is_fresh=True, release="1", feature_level=6)))
+    return Frame(header, encode_info(NodeInfo(is_fresh=True, release="1", feature_level=7)))

@@ -302,7 +302,7 @@ async def test_removal_that_would_lose_the_quorum_is_refused(nodes: ThreeNodes, 
 async def test_invalid_join_requests_are_logged_and_ignored(nodes: ThreeNodes, client: RawClient) -> None:
     leader = await leader_of(nodes)
     term = leader.leads_in
-    good = JoinRequest(version=1, node_id="foreign", incarnation="0" * 32, feature_level=6)
+    good = JoinRequest(version=1, node_id="foreign", incarnation="0" * 32, feature_level=7)
     foreign = [
         b"",
         b'{"ID":"foreign","Addr":"foreign","Inbox":"_INBOX.1"}',

@@ -96,7 +96,7 @@ With `--allow_data_requests`, the server (in a cluster, the leader) accepts requ
 Requests under `{data_subject(CLUSTER_ID, "read")}` are read-only, and requests under
 `{data_subject(CLUSTER_ID, "change")}` modify stored data.
 
-An error reply has a text in `error`, and one of these values in `code`. An older server may send no code.
+An error reply has a text in `error`, and one of these values in `code`.
 
 | code | meaning |
 |---|---|

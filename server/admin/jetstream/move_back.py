@@ -10,7 +10,6 @@ from typing import Final
 from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import DataLink, run_linked
 from server.admin.consumers.durables import command_for, confirm_for, find_durable, full_name
-from server.admin.jetstream.move_requests import request_from_new_leader, request_to_end
 from server.admin.terminal.output import counted, finish_dry_run, show_result, warn
 from server.config.units import quote
 from server.protocol.data_requests import ConsumerPosition, DurableInfo, FindConsumerPosition, MoveDurableBack
@@ -45,7 +44,7 @@ class MoveBack:
         request = FindConsumerPosition(
             channel=options.channel, id=durable.id, consumer=options.consumer, force=options.force
         )
-        return cls(durable, options, await request_to_end(data, request, options.owner))
+        return cls(durable, options, await data.request(request, owner=options.owner))
 
     async def run(self, data: DataLink, owner: str | None) -> ConsumerPosition:
         """Clear the durable's mark, unless its channel has left `owner`."""
@@ -53,7 +52,7 @@ class MoveBack:
         request = MoveDurableBack(
             channel=options.channel, id=durable.id, offline_since_ns=durable.offline_since_ns, force=options.force
         )
-        result = await request_from_new_leader(data, request, owner)
+        result = await data.request(request, owner=owner)
         if result.was_moved:
             return result
         # Without a mark, the server knows the consumer only from the preview: --consumer may have named it, or a

@@ -17,7 +17,7 @@ from server.admin.consumers.durables import (
     find_durable,
     wait_for_earlier_removals,
 )
-from server.admin.jetstream.move_requests import NEW_LEVEL, request_to_end, warn_of_new_level
+from server.admin.jetstream.move_requests import request_to_end
 from server.admin.terminal.output import clean, counted, finish_dry_run, show_result, warn
 from server.config.units import format_duration, quote
 from server.errors import ServerError
@@ -142,7 +142,7 @@ def move_one(
     _print_notes(plan)
     if dry_run:
         _print_usage(plan, plan)
-        finish_dry_run(_with_level(_effect(move, plan), [plan]), move.document(), as_json=as_json)
+        finish_dry_run(_effect(move, plan), move.document(), as_json=as_json)
 
     owner = _confirm(address, options, [(move, plan)], _effect(move, plan), yes=yes)
     result = run_linked(address, lambda data: move.run(data, owner))
@@ -157,8 +157,7 @@ def move_all(address: ClusterAddress, options: MoveDurableOptions, *, yes: bool,
         run_linked(address, lambda data: wait_for_earlier_removals(data, options.channel))
         moves = run_linked(address, lambda data: _prepare_all(data, options, dry_run=dry_run))
     planned = [(move, move.plan) for move in moves if move.plan is not None]
-    plans = [plan for _, plan in planned]
-    prompts = not dry_run and not yes and needs_confirmation(options, plans)
+    prompts = not dry_run and not yes and needs_confirmation(options)
     for move in moves:
         if move.plan is None:
             _print_error(move)
@@ -177,7 +176,7 @@ def move_all(address: ClusterAddress, options: MoveDurableOptions, *, yes: bool,
     total = f"{len(moves) - failed:,} of {counted(len(moves), 'durable')}"
     text = f"moved {total}"
     if dry_run:
-        text = f"{_with_level(f'This moves {total}', plans)}. Dry run: nothing was changed."
+        text = f"This moves {total}. Dry run: nothing was changed."
     show_result([move.document() | ({"dry_run": True} if dry_run else {}) for move in moves], text, as_json=as_json)
     if failed:
         raise typer.Exit(1)
@@ -215,9 +214,9 @@ async def _run_all(
                 print(clean(f"{move.subject}: {describe_consumer(result, plan)}"), flush=True)
 
 
-def needs_confirmation(options: MoveDurableOptions, plans: Sequence[ConsumerPlan]) -> bool:
+def needs_confirmation(options: MoveDurableOptions) -> bool:
     """Return whether to prompt. Scripts pass --keep without --yes, so it prompts only for what cannot be undone."""
-    is_irreversible = options.accept_loss or options.replace or any(plan.uses_new_level for plan in plans)
+    is_irreversible = options.accept_loss or options.replace
     return is_irreversible or not options.keep
 
 
@@ -230,17 +229,9 @@ def _confirm(
     yes: bool,
 ) -> str | None:
     """Prompt if necessary, as `confirm_for` does, and return the cluster group in which the IDs are valid."""
-    plans = [plan for _, plan in planned]
-    if any(plan.uses_new_level for plan in plans):
-        warn_of_new_level(yes=yes)
-
     shown = [(options.channel, move.durable) for move, _ in planned]
-    question = f"{_with_level(effect, plans)}. Continue?"
-    return confirm_for(address, shown, options.owner, question, yes=yes or not needs_confirmation(options, plans))
-
-
-def _with_level(effect: str, plans: Sequence[ConsumerPlan]) -> str:
-    return f"{effect}. {NEW_LEVEL}" if any(plan.uses_new_level for plan in plans) else effect
+    question = f"{effect}. Continue?"
+    return confirm_for(address, shown, options.owner, question, yes=yes or not needs_confirmation(options))
 
 
 def _effect(move: Move, plan: ConsumerPlan) -> str:

@@ -11,8 +11,7 @@ from server.admin.consumers.durables import durable_pages, wait_for_earlier_remo
 from server.admin.jetstream.batches import REFUSED, SKIPPED, ItemBatch, Outcome, Subject
 from server.admin.jetstream.move_back import RESET_CONDITION, MoveBack, MoveBackOptions, describe_position
 from server.admin.jetstream.move_forward import Move, MoveDurableOptions, describe_consumer, usage_note
-from server.admin.jetstream.move_requests import confirm_with_level, require_new_leader
-from server.admin.terminal.output import counted
+from server.admin.terminal.output import confirm, counted
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, ConsumerPosition, DurableInfo, ReadDurables
@@ -65,7 +64,7 @@ async def _select(data: DataLink, batch: ItemBatch, selection: Selection, *, dry
     owners: dict[str | None, str] = {}
 
     async def read(match: Match) -> list[_Found]:
-        owner = await require_new_leader(data, match.name)
+        owner = await data.owner_of(match.name)
         owners[owner] = match.name
         return [_Found(match.name, durable, owner) for durable in await _read_durables(data, match.name, selection)]
 
@@ -144,8 +143,7 @@ def move_many(
     if given_up := sum(plan.given_up for plan in plans):
         effect += f", and gives up at most {counted(given_up, 'message')} that they may never receive"
     if planned:
-        uses_new_level = any(plan.uses_new_level for plan in plans)
-        confirm_with_level(effect, uses_new_level=uses_new_level, yes=yes or dry_run)
+        confirm(f"{effect}. Continue?", yes=yes or dry_run)
 
     async def change(data: DataLink, move: Move) -> Outcome:
         return _outcome(move.planned, await move.run(data, move.options.owner), ("moved", "already moved"))
@@ -220,7 +218,7 @@ def move_many_back(
         effect += ". The durables receive again what the consumers have processed"
         if may_lose := sum(rollback.position.may_lose for _, rollback in planned):
             effect += f", and {counted(may_lose, 'message')} may be lost"
-        confirm_with_level(effect, uses_new_level=False, yes=yes)
+        confirm(f"{effect}. Continue?", yes=yes)
         _run_planned(address, batch, planned, change, has_prompted=not yes)
     batch.finish()
 

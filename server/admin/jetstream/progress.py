@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 from rich.console import Group, RenderableType
@@ -31,13 +31,7 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.nats.address import parse
 from server.protocol.data_requests import ServerInfo
-from server.protocol.error_codes import ErrorCode, RefusedError
 from server.protocol.migration_requests import ReadMigration
-
-OLD_LEADER: Final = (
-    "the leader runs a release before 0.16.0, which cannot report the progress of a migration:"
-    " upgrade all nodes first (`stan-admin manual upgrade`)"
-)
 
 
 @with_connection_options
@@ -190,12 +184,7 @@ async def read_listing(data: DataLink, server: ServerInfo) -> Listing:
     listing = Listing(server.group)
     request = ReadMigration(server=server.name)
     while True:
-        try:
-            page = await data.request(request)
-        except RefusedError as error:
-            if error.code == ErrorCode.UNKNOWN_REQUEST:
-                raise ServerError(OLD_LEADER) from error
-            raise
+        page = await data.request(request)
         listing.channels += page.channels
         listing.durables += page.durables
         if page.client_count > listing.client_count:

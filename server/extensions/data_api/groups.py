@@ -50,7 +50,6 @@ def _describe(port: BrokerPort, meter: LoadMeter, done: Respond[GroupInfo]) -> I
     )
     info = GroupInfo(
         load=meter.share(),
-        checks_moves=True,
         channels=count,
         configured=list(islice(configured, LISTED_MAX)),
         configured_count=len(configured),

@@ -5,7 +5,7 @@ because a new operation would need a feature level, and a nightly backup would t
 """
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from functools import partial
 
 from server.config.units import SECOND_NS
@@ -27,8 +27,8 @@ class BackupMemory:
         """The backup that was last read from the file, or written to it."""
         self._is_loaded = False
 
-    def update(self, own: NodeFacts, peers: Iterable[NodeFacts], members_up: Collection[str]) -> None:
-        """Choose again. `members_up` has the IDs of the members that are in contact with the leader."""
+    def update(self, own: NodeFacts, peers: Iterable[NodeFacts]) -> None:
+        """Choose the newest backup again, from what this node remembers and what the nodes report."""
         cluster = self._source.cluster_tag()
         if not cluster:
             return
@@ -37,9 +37,7 @@ class BackupMemory:
             # After a restore, the nodes of the former cluster can still send reports, under the same IDs.
             if peer.is_diverged or not peer.is_member:
                 return False
-            if peer.newest_backup is None:  # a report of 0.15.0 does not name its cluster
-                return peer.id in members_up
-            return peer.newest_backup.cluster == cluster
+            return peer.newest_backup is not None and peer.newest_backup.cluster == cluster
 
         nodes = [own, *filter(has_same_data, peers)]
         recorded_s = {node.id: node.last_backup_s for node in nodes if node.last_backup_s}

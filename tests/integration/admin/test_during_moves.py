@@ -17,6 +17,7 @@ from server.nats.dial import Security
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_requests import ReadAllDurables, RemoveDurable
+from server.protocol.error_codes import protocol_code
 from tests.support.clients.jetstream import configure
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
@@ -159,7 +160,7 @@ def run_blocking(coroutine):
 
 
 def refusal(text):
-    return json.dumps({"error": text}).encode()
+    return json.dumps({"error": text, "code": protocol_code(text)}).encode()
 
 
 async def nothing():

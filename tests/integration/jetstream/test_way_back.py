@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 import pytest
 import pytest_asyncio
 
-from server.admin.jetstream.move_requests import NEW_LEVEL
 from server.extensions.jetstream.api import JetStream
 from server.nats.dial import Security
 from server.nats.link import Link
@@ -140,13 +139,11 @@ async def test_subscriber_moves_after_its_publishers_and_back(tmp_path):
             with server_with(nats, tmp_path, source) as server:
                 await publish_to_stream(scene, 5)
                 await scene.use("d", 10, (1, 2, 3, 7))
-                assert NEW_LEVEL in (await scene.move("d", "--dry-run")).out
-                unconfirmed = await scene.move("d", "--keep")
-                assert (unconfirmed.status, NEW_LEVEL in unconfirmed.err) == (1, True), unconfirmed
+                unconfirmed = await scene.move("d")
+                assert (unconfirmed.status, "--yes" in unconfirmed.err) == (1, True), unconfirmed
                 assert await scene.consumers() == []
 
                 done = await scene.move("d", "--yes")
-                assert NEW_LEVEL not in (await scene.move("d", "--dry-run")).out
                 assert (done.status, "STAN publish" in done.err) == (0, False), done
                 assert await scene.drain("d") == [4, 5, 6, 8, 9, 10]
                 assert await listed_state(server) == "moved"

@@ -117,7 +117,7 @@ def test_alert_keeps_firing_while_a_node_is_down_for_days(tmp_path: Path) -> Non
 
 @pytest.mark.spec("O645", "O1210")
 def test_each_partition_is_judged_separately(tmp_path: Path) -> None:
-    """Each job is one installation. A server without a partition runs release 0.15.0."""
+    """Each job is one installation."""
     always = "1x80"
     servers = [
         # job, partition, whether it serves, and when it is scraped
@@ -127,12 +127,6 @@ def test_each_partition_is_judged_separately(tmp_path: Path) -> None:
         ("failed", "ft:c", 1, always),
         ("vanished", "a", 1, always),
         ("vanished", "b", 1, "1x60 stale"),
-        ("standby-upgraded", "ft:a", 0, always),
-        ("standby-upgraded", "", 1, always),
-        ("active-upgraded", "ft:a", 1, always),
-        ("active-upgraded", "", 0, always),
-        ("pod-upgraded", "", 1, "1x60 stale"),
-        ("pod-upgraded", "a", 1, "_x60 1x20"),
     ]
     series = {}
     for instance, (job, partition, is_serving, history) in enumerate(servers):
@@ -153,7 +147,7 @@ def test_each_partition_is_judged_separately(tmp_path: Path) -> None:
 
     case = {
         "interval": "30m",
-        "input_series": [{"series": name.replace(', partition=""', ""), "values": one} for name, one in series.items()],
+        "input_series": [{"series": name, "values": one} for name, one in series.items()],
         "promql_expr_test": [
             expect(firing("StanNoLeader"), ('job="failed", partition="ft:b"', 1)),
             expect(firing("StanMetricsMissing"), ('job="vanished", partition="b"', 1)),

@@ -110,20 +110,15 @@ def test_server_that_does_not_answer_is_a_failure(monkeypatch: pytest.MonkeyPatc
     assert "the result is unknown, see the server's log: the server has not answered within 0.05 s" in output
 
 
-@pytest.mark.spec("O1235", "O1236")
-def test_port_has_no_reload_and_socket_without_one_gets_a_signal(
-    monkeypatch: pytest.MonkeyPatch, capfd: Capture
-) -> None:
-    with ServerProcess(store="MEMORY", monitoring=True) as server:
-        with closing(HTTPConnection(urlsplit(server.monitoring_url).netloc)) as connection:
-            connection.request("POST", RELOAD_PATH)
-            assert connection.getresponse().status == HTTPStatus.NOT_FOUND
-
-        # To an earlier release, the real path is just as unknown.
-        monkeypatch.setattr(reload_request, "RELOAD_PATH", "/streaming/unknown")
-        assert reload(server, capfd) == (0, f"warning: {signal_command.ONLY_SIGNALLED}\n")
-        server.wait_for_log("Reloaded: ")
-    assert server.log.count("Reloaded: ") == 1
+@pytest.mark.spec("O1235")
+def test_monitoring_port_has_no_reload() -> None:
+    with (
+        ServerProcess(store="MEMORY", monitoring=True) as server,
+        closing(HTTPConnection(urlsplit(server.monitoring_url).netloc)) as connection,
+    ):
+        connection.request("POST", RELOAD_PATH)
+        assert connection.getresponse().status == HTTPStatus.NOT_FOUND
+    assert "Reloaded: " not in server.log
 
 
 @pytest.mark.spec("O681")

@@ -5,7 +5,7 @@ const CLOCK_SKEW_MAX_S = 3600 // a backup whose time is further ahead was made w
 
 const perSecond = (text) => (text === UNKNOWN ? text : `${text}/s`)
 
-// A new leader reports 0 until it has visited all subscriptions. Release 0.15.0 does not say whether it has.
+// A new leader reports 0 until it has visited all subscriptions.
 function counted(event, field) {
   return event.is_pending_counted === false ? UNKNOWN : integer(event[field])
 }

@@ -87,7 +87,7 @@ async def test_node_id_that_is_not_utf8_is_invalid(leader: Peer, raw: RawNats, c
 async def test_join_is_accepted_but_the_node_is_not_a_member_until_it_responds(
     leader: Peer, raw: RawNats, cluster_id: str
 ) -> None:
-    request = JoinRequest(version=1, node_id="new", incarnation=INCARNATION, feature_level=6)
+    request = JoinRequest(version=1, node_id="new", incarnation=INCARNATION, feature_level=7)
     answer = await raw.request(f"_STAN.raft.{cluster_id}.join", request.SerializeToString())
     assert JoinResponse.FromString(answer.data) == JoinResponse(leader_id="a")
     assert leader.members == ("a",)
@@ -97,7 +97,7 @@ async def test_join_is_accepted_but_the_node_is_not_a_member_until_it_responds(
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_join_with_the_id_of_a_running_node_is_refused(leader: Peer, raw: RawNats, cluster_id: str) -> None:
-    request = JoinRequest(version=1, node_id="a", incarnation=INCARNATION, feature_level=6)
+    request = JoinRequest(version=1, node_id="a", incarnation=INCARNATION, feature_level=7)
     answer = await raw.request(f"_STAN.raft.{cluster_id}.join", request.SerializeToString())
     assert JoinResponse.FromString(answer.data).error == 'another running node has the id "a"'
 
@@ -111,8 +111,8 @@ async def test_join_is_refused_if_the_node_lacks_the_minimum_feature_level(
     assert leader.data is not None
     assert leader.data.store.state.used_level == 0
     for level, error in (
-        (5, "the cluster needs feature level 6, which this node's release lacks: upgrade it"),
-        (6, ""),
+        (6, "the cluster needs feature level 7, which this node's release lacks: upgrade it"),
+        (7, ""),
     ):
         request = JoinRequest(version=1, node_id="new", incarnation=INCARNATION, feature_level=level)
         answer = await raw.request(f"_STAN.raft.{cluster_id}.join", request.SerializeToString())

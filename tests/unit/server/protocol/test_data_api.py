@@ -6,7 +6,7 @@ import pytest
 
 from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_api import VALUE_MAX_CHARS, format_value
-from server.protocol.data_requests import ReadJetStream
+from server.protocol.data_requests import BridgeStatusPage, ReadBridgeStatus
 
 
 @pytest.mark.parametrize(
@@ -25,10 +25,11 @@ def test_values_in_errors_are_shown_as_readable_text(value: object, text: str) -
 
 
 def test_lost_sequences_survive_json() -> None:
-    request = ReadJetStream()
+    request = ReadBridgeStatus()
     rows = [
         BridgeStatus(
             channel="a", stream="a", direction="to", last_sequence=9, lag=0, trouble="", lost_sequences=((2, 3),)
         )
     ]
-    assert request.parse_result(json.loads(json.dumps(request.dump_result(rows)))) == rows
+    page = BridgeStatusPage(copies=rows, unmatched=[], is_cut=False, is_stalled=False)
+    assert request.parse_result(json.loads(json.dumps(request.dump_result(page)))) == page

@@ -7,9 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from server.admin.jetstream.move_requests import request_to_end
-from server.errors import ServerError
-from server.protocol.data_requests import ComparisonProgress, ConsumerInfo, ConsumerPosition, MoveDurable
-from server.protocol.error_codes import ErrorCode, RefusedError
+from server.protocol.data_requests import ComparisonProgress, ConsumerInfo, MoveDurable
 from tests.support.commands.admin_process import in_process
 
 
@@ -43,22 +41,6 @@ def test_options_for_one_durable_are_refused_with_a_pattern(monkeypatch, words, 
     monkeypatch.setattr("server.admin.jetstream.move_many.run_linked", lambda *_: pytest.fail("it connects"))
     done = in_process("jetstream", "move-durable", "orders.*", *words.split())
     assert (done.status, error in done.err) == (1, True), done
-
-
-@pytest.mark.spec("O1294")
-@pytest.mark.parametrize(
-    "reply",
-    [
-        RefusedError('unknown field "adopt"', ErrorCode.UNKNOWN_FIELD),
-        RefusedError('unknown request "change.jetstream.back"', ErrorCode.UNKNOWN_REQUEST),
-        ConsumerInfo(consumer="d", stream="orders", next=1),
-        ConsumerPosition(consumer="d", stream="orders", next=9),
-    ],
-)
-def test_leader_of_the_last_release_that_takes_over_during_the_command_is_refused(reply):
-    data = SimpleNamespace(request=AsyncMock(side_effect=[reply]))
-    with pytest.raises(ServerError, match="upgrade all nodes first"):
-        asyncio.run(request_to_end(data, MoveDurable(channel="orders", id=1), None))
 
 
 def test_request_is_repeated_until_it_has_a_result_and_its_progress_is_printed(capsys):

@@ -11,9 +11,7 @@ import pytest
 from server.admin.access.retries import NoLeaderError, UnknownOutcomeError
 from server.admin.jetstream import move_publishers
 from server.admin.jetstream.move_publishers import MoveOptions, move, outcome_of
-from server.admin.jetstream.move_requests import NEW_LEVEL
 from server.protocol.data_requests import NamePage, ServerInfo
-from server.protocol.error_codes import ErrorCode, RefusedError
 from server.protocol.publisher_requests import PublishersMove
 from tests.support.clocks.moved_loop import MovedLoop
 from tests.support.commands.admin_process import in_process
@@ -32,7 +30,7 @@ def state(channel="orders", *, phase="", is_done=False, **fields):
 @pytest.fixture
 def cluster(monkeypatch):
     """Cluster groups `eu` and `us`, which record the channels that they are asked to move."""
-    cluster = SimpleNamespace(moved=[], outboxes=[], silent=[], is_old=False)
+    cluster = SimpleNamespace(moved=[], outboxes=[], silent=[])
 
     async def find_servers(_data, _groups):
         fields = {"is_partitioned": True, "known_groups": [], "has_jetstream": True}
@@ -43,10 +41,8 @@ def cluster(monkeypatch):
             return NamePage(names=cluster.outboxes if request.server == "us" else [], after=0)
         if request.verb == "read.dead_letters.settings":
             return SimpleNamespace(dead_letters="")
-        if cluster.is_old:
-            raise RefusedError("unknown request", ErrorCode.UNKNOWN_REQUEST)
         if request.verb.startswith("read."):
-            return state(request.channel, uses_new_level=True)
+            return state(request.channel)
         cluster.moved.append(request.channel)
         return state(request.channel, phase="source", is_done=True)
 
@@ -76,9 +72,9 @@ def test_invalid_options_are_a_usage_error(cluster, words, error):
 
 
 @pytest.mark.parametrize(("words", "status"), [("a b", 1), ("a b --dry-run", 0)])
-def test_nothing_moves_without_confirmation_and_the_end_of_rollbacks_is_named_once(cluster, words, status):
+def test_nothing_moves_without_confirmation(cluster, words, status):
     done = command(words)
-    assert (done.status, done.err.count(NEW_LEVEL), cluster.moved) == (status, 1, [])
+    assert (done.status, cluster.moved) == (status, [])
 
 
 def test_channel_for_which_another_group_has_an_outbox_is_refused(cluster):
@@ -93,12 +89,6 @@ def test_group_that_does_not_respond_stops_a_move_but_not_the_way_back(cluster):
     done = command("a --yes")
     assert (done.status, 'cluster group "asia" does not respond' in done.err, cluster.moved) == (1, True, [])
     assert command("a --back --yes").status == 0
-
-
-def test_leader_of_the_last_release_is_named(cluster):
-    cluster.is_old = True
-    done = command("a --yes")
-    assert (done.status, "upgrade all nodes first" in done.out) == (1, True)
 
 
 def test_move_continues_through_an_election(monkeypatch):

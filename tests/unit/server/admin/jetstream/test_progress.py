@@ -6,7 +6,7 @@ import pytest
 
 from server.admin.access.connection import ClusterAddress
 from server.admin.jetstream import progress
-from server.admin.jetstream.progress import OLD_LEADER, MigrationReport, commands_for
+from server.admin.jetstream.progress import MigrationReport, commands_for
 from server.admin.jetstream.progress_rows import Commands, Listing, rows_of, with_accepted_losses, with_left
 from server.errors import ServerError
 from server.protocol.bridge_status import BridgeStatus
@@ -176,7 +176,7 @@ def test_commands_are_quoted_and_name_the_cluster_without_credentials():
 
 
 class EmptyServers:
-    """The data API of servers without channels. The one named "old" runs release 0.15.0."""
+    """The data API of servers without channels. The one named "broken" refuses to list them."""
 
     async def request(self, request):
         if isinstance(request, ReadGroup):
@@ -185,14 +185,14 @@ class EmptyServers:
             )
         if not isinstance(request, ReadMigration):
             return NamePage(names=[], after=0)
-        if request.server == "old":
-            raise RefusedError("unknown request", ErrorCode.UNKNOWN_REQUEST)
+        if request.server == "broken":
+            raise RefusedError("no listing", ErrorCode.REFUSED)
         return MigrationPage(channels=[], durables=[], is_cut=False, client_count=0, clients=[])
 
 
 @pytest.mark.parametrize(
     ("names", "silent", "error"),
-    [(["eu"], [], ""), (["eu"], ["us"], "does not respond"), (["eu", "old"], [], OLD_LEADER)],
+    [(["eu"], [], ""), (["eu"], ["us"], "does not respond"), (["eu", "broken"], [], "no listing")],
 )
 def test_every_cluster_group_must_answer(monkeypatch, names, silent, error):
     async def find_servers(*_arguments):

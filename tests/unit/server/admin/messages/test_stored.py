@@ -103,7 +103,10 @@ def test_each_request_continues_the_previous_one_up_to_the_initial_end_of_the_ch
 def test_dead_letter_replay_continues_with_the_next_leader_after_an_unknown_outcome(asked):
     script, requests = asked
     script += [{"end": 9, "first": 3, "next": 3, "messages": []}]
-    script += [answer(2, 5, 9, stopped=responses.OUTCOME_UNKNOWN, uncertain=7), answer(2, 10, 9)]
+    script += [
+        answer(2, 5, 9, stopped=responses.OUTCOME_UNKNOWN, stopped_code="outcome_unknown", uncertain=7),
+        answer(2, 10, 9),
+    ]
     assert run(is_repeatable=True) == (7, True)
     assert [type(one) for one in requests] == [ReadMessages, ReplayDeadLetters, ReplayDeadLetters]
 
@@ -111,7 +114,7 @@ def test_dead_letter_replay_continues_with_the_next_leader_after_an_unknown_outc
 @pytest.mark.spec("O644")
 def test_message_copy_continues_with_the_next_leader_from_the_position_that_the_last_one_reported(asked):
     script, requests = asked
-    script += [answer(4, 5, 9, stopped=responses.NOT_LEADER), answer(5, 10, 9)]
+    script += [answer(4, 5, 9, stopped=responses.NOT_LEADER, stopped_code="not_leader"), answer(5, 10, 9)]
     assert run() == (9, True)
     assert requests[1].document() == {"channel": "foo", "target": "bar", "first": 5, "last": 9}
 

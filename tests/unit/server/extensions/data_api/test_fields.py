@@ -20,7 +20,7 @@ RELEASED = {
     "change.jetstream.move": {"channel": "foo", "id": 1, "keep": False},
     "change.messages.copy": {"channel": "foo", "target": "bar", "first": 1, "last": 2},
 }
-"""Fields that `stan-admin` of release 0.15.0 sends, apart from `from`."""
+"""Fields that `stan-admin` of the previous release sends, apart from `from`."""
 
 DESTROYING = {verb for verb in RELEASED if verb.endswith(("delete", "purge", "remove", "reset", "jetstream.move"))}
 

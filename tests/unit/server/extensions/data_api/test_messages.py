@@ -130,7 +130,6 @@ def test_invalid_request_is_refused_with_the_allowed_values(leader: Leader, fiel
 
 def search(leader: Leader, text: bytes, channel: str = "foo", **fields):
     answer = ask(leader, READ, channel=channel, contains=text.hex(), **fields)
-    assert answer["is_filtered"]
     return answer["first"], sequences(answer), answer["next"]
 
 

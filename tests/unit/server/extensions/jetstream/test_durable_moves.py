@@ -154,7 +154,7 @@ def purge(leader: Leader, first: int) -> None:
 @pytest.mark.spec("O740", "O742", "O744")
 def test_repeated_requests_create_one_consumer_and_mark_the_durable(leader: Leader, bridge: Any) -> None:
     """Creating the JetStream consumer can take long, so the caller polls by repeating its request."""
-    assert ask(leader, PLAN, **DURABLE).items() >= {"uses_new_level": True, "compared": 4}.items()
+    assert ask(leader, PLAN, **DURABLE)["compared"] == 4
     send(leader, MOVE, **DURABLE, poll=True)
     leader.loop.move(POLL_S)
     assert answers(leader) == [{"result": None}]
@@ -328,13 +328,6 @@ def test_preview_refuses_the_same_streams_as_the_move(
     bridge.trouble = trouble
     assert text in refusal(leader, PLAN, **DURABLE)
     assert text in move(leader)["error"]
-
-
-@pytest.mark.spec("O1290")
-def test_move_waits_for_its_feature_level(leader: Leader, bridge: Any) -> None:
-    bridge.port._batches.feature_level.claim = lambda level: level < 7
-    assert [refusal(leader, verb, **DURABLE) for verb in (PLAN, MOVE)] == ["waiting"] * 2
-    assert bridge.consumers == {}
 
 
 # ---- the move of a marked durable

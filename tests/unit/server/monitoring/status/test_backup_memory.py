@@ -18,7 +18,7 @@ OWN = NodeFacts(id="a", version="1")
 
 
 def peer(node_id, last_backup_s=None, newest=None, **more):
-    """Return the facts of a node of this release, which always names its cluster if it has a backup."""
+    """Return the facts of a node, which always names its cluster if it has a backup."""
     if newest is None and last_backup_s:
         newest = ClusterBackup(TAG, node_id, last_backup_s)
     return NodeFacts(id=node_id, version="1", last_backup_s=last_backup_s, newest_backup=newest, **more)
@@ -36,10 +36,10 @@ def shown(memory):
 def test_backup_is_remembered_when_its_node_is_down_or_replaced():
     memory, own = memory_in(None), replace(OWN, last_backup_s=5)
     for peers in ([peer("b", 9)], [], [peer("b")], [peer("c", 7)]):
-        memory.update(own, peers, ())
+        memory.update(own, peers)
         assert shown(memory) == (9, "b")
 
-    memory.update(own, [peer("c", 7, ClusterBackup(TAG, "d", 11))], ())
+    memory.update(own, [peer("c", 7, ClusterBackup(TAG, "d", 11))])
     assert shown(memory) == (11, "d")
 
 
@@ -50,26 +50,26 @@ def test_backup_is_remembered_when_its_node_is_down_or_replaced():
         peer("b", 9, ClusterBackup("0ther", "b", 9)),
         peer("b", 9, is_diverged=True),
         peer("b", 9, is_member=False),
-        NodeFacts(id="b", version="0.15.0", last_backup_s=9),
+        NodeFacts(id="b", version="1", last_backup_s=9),
     ],
 )
 def test_backup_of_other_data_does_not_count(foreign):
     memory = memory_in(None)
-    memory.update(replace(OWN, last_backup_s=5), [foreign], {"a", "c"})
+    memory.update(replace(OWN, last_backup_s=5), [foreign])
     assert shown(memory) == (5, "a")
 
 
 @pytest.mark.spec("O1457")
 def test_future_time_hides_no_other_backup_and_is_corrected_by_its_node():
     memory, repeating = memory_in(None), peer("c", newest=ClusterBackup(TAG, "b", FUTURE_S))
-    memory.update(OWN, [repeating], ())
+    memory.update(OWN, [repeating])
     assert shown(memory) == (FUTURE_S, "b")
-    memory.update(replace(OWN, last_backup_s=5), [repeating, peer("b", FUTURE_S)], ())
+    memory.update(replace(OWN, last_backup_s=5), [repeating, peer("b", FUTURE_S)])
     assert shown(memory) == (5, "a")
 
     slightly_ahead = peer("c", newest=ClusterBackup(TAG, "b", FUTURE_S - 6000))
-    memory.update(OWN, [slightly_ahead], ())
-    memory.update(OWN, [slightly_ahead, peer("b", 9)], ())
+    memory.update(OWN, [slightly_ahead])
+    memory.update(OWN, [slightly_ahead, peer("b", 9)])
     assert shown(memory) == (9, "b")
 
 
@@ -79,7 +79,7 @@ def test_future_time_hides_no_other_backup_and_is_corrected_by_its_node():
 async def test_next_start_reads_the_backup_of_its_own_cluster(tmp_path, monkeypatch, tag, expected):
     memory = memory_in(tmp_path)
     await memory.synchronize()
-    memory.update(OWN, [peer("b", 9)], ())
+    memory.update(OWN, [peer("b", 9)])
     await memory.synchronize()
 
     monkeypatch.setattr(MonitoringSource, "cluster_tag", lambda _: tag)
@@ -104,7 +104,7 @@ async def test_file_is_written_later_if_the_directory_is_damaged_or_the_write_fa
     source = MonitoringSource(None, GROUPED, layout=StorageLayout(journal=directory))
     memory, healthy = BackupMemory(source), source.process
     await memory.synchronize()
-    memory.update(OWN, [peer("b", 9)], ())
+    memory.update(OWN, [peer("b", 9)])
     await memory.synchronize()
 
     directory.mkdir()
