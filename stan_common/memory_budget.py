@@ -9,7 +9,6 @@ limits, so a scaled size must never affect a format or the result of applying a 
 
 import os
 import re
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -23,11 +22,8 @@ LIMIT_VARIABLE: Final = "NATS_STREAMING_MEMORY_LIMIT"
 IDLE_BYTES: Final = 56 * MIB
 """The memory that the server and the embedded nats-server need before they buffer anything."""
 
-LIMIT_MIN_BYTES: Final = (72 if sys.version_info >= (3, 14) else 64) * MIB
-"""The lowest limit under which the server is known to carry light traffic.
-
-From 3.14 on, Python keeps a function for each set of annotations, and those of the server add up to about 6 MiB.
-"""
+LIMIT_MIN_BYTES: Final = 64 * MIB
+"""The lowest limit under which the server is known to carry light traffic."""
 
 BUDGET_MAX_BYTES: Final = 1024 * MIB - IDLE_BYTES
 """The budget at which the buffers have their full sizes."""

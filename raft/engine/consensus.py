@@ -19,10 +19,6 @@ from operator import attrgetter
 from typing import Any, Final, Self, cast
 from zlib import crc32
 
-from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, syncobj
-from pysyncobj.node import Node
-from pysyncobj.transport import Transport
-
 from raft.errors import InvariantError
 from raft.journal.log import Log, LogEntry
 from raft.journal.unloaded import UNLOADED, load
@@ -32,6 +28,7 @@ from raft.state_machine import CommittedEntry, StateMachine
 
 from . import codec
 from .codec import CONFIGURATION, NO_OP, REGULAR, CommittedCommand
+from .library import FAIL_REASON, Node, SyncObj, SyncObjConf, Transport, syncobj
 from .machine import ReplicatedStore
 from .ports import Clock, ConsensusPorts, RandomSource, ResultCallback, Role, Timing
 from .self_check import check

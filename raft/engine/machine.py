@@ -1,8 +1,8 @@
 """The replicated state machine: the PySyncObj consumer through which every streaming operation reaches the store."""
 
-from pysyncobj import SyncObjConsumer, replicated
-
 from raft.state_machine import CommittedEntry, StateMachine
+
+from .library import SyncObjConsumer, replicated
 
 
 class ReplicatedStore(SyncObjConsumer):  # type: ignore[misc]  # pysyncobj has no types

@@ -23,9 +23,9 @@ from raft.journal.log import Log, WriteGroup
 from raft.journal.writer import JournalWriter
 from raft.membership import Member
 from raft.messages import AppendResponse, Message, VoteRequest, VoteResponse
-from raft.peers.links import Carrier
-from raft.peers.peers import Peers
-from raft.snapshot.exchange import SnapshotExchange
+lazy from raft.peers.links import Carrier
+lazy from raft.peers.peers import Peers
+lazy from raft.snapshot.exchange import SnapshotExchange
 
 from .follow_ups import FollowUps
 from .spares import SMALL_BYTES, SpareBatcher

@@ -29,10 +29,10 @@ from raft.journal.trailing import TrailingBounds, TrailingEntries
 from raft.journal.writer import JournalWriter
 from raft.membership import Configuration, Member, decode_optional_configuration
 from raft.messages import AppendResponse, CatchUpRequest, Message, SnapshotMessage
-from raft.peers.peers import Network, Peers
-from raft.snapshot.exchange import CatchUpCopier, SnapshotExchange, SnapshotPorts
 from raft.space import SpaceLevel
 from raft.state_machine import PreparedSnapshot, StateMachine
+lazy from raft.peers.peers import Network, Peers
+lazy from raft.snapshot.exchange import CatchUpCopier, SnapshotExchange, SnapshotPorts
 
 from .driver import Driver, FsyncGate
 from .events import NodeEvents

@@ -5,11 +5,11 @@ from raft.consensus.replica import Replica
 from raft.engine import Consensus, Role
 from raft.journal.log import Log
 from raft.membership import Configuration, Member
-from raft.peers.frame import NodeInfo
-from raft.peers.peers import Peers
-from raft.snapshot.exchange import SnapshotExchange
 from raft.space import SpaceLevel
 from raft.state_machine import StateMachine
+lazy from raft.peers.frame import NodeInfo
+lazy from raft.peers.peers import Peers
+lazy from raft.snapshot.exchange import SnapshotExchange
 
 from .driver import Driver
 from .leader_role import LeaderRole

@@ -10,7 +10,7 @@
 import math
 from typing import Final
 
-from raft.snapshot.exchange import CatchUpCopier
+lazy from raft.snapshot.exchange import CatchUpCopier
 
 LEADER_WRITE_S: Final = 0.5
 """The time in which a leader's store usually writes an entry. A snapshot that is requested sooner would be too old."""

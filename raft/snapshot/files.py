@@ -20,7 +20,7 @@ from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.room import CATCH_UP_SHARE, require_room, room_in
 from store.files.system import open_file, read_at, start_writeback, sync_directory, sync_file, write_at
 
-from .server import OpenSnapshot
+lazy from .server import OpenSnapshot
 
 logger = logging.getLogger(__name__)
 

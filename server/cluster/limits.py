@@ -10,10 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from raft.membership import Member
-from raft.peers.frame import NodeInfo
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.config.units import quote
+lazy from raft.peers.frame import NodeInfo
 
 ALWAYS_IN_DIGEST: Final = frozenset(
     ("max_channels", "max_subs", "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")

@@ -6,7 +6,7 @@ from pydantic import SecretStr, field_validator
 
 from server.errors import OptionError
 from store.errors import SourceError
-from store.sql.source import DRIVERS, DataSource, parse_source
+lazy from store.sql.source import DRIVERS, DataSource, parse_source
 
 from .checks import Frozen
 from .option_table import default

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from enum import IntEnum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # a dataclass would resolve a lazy import
     from server.monitoring.status.facts import NodeFacts
 
 FAILED_ROUNDS: Final = 2

@@ -9,7 +9,7 @@ from server.node.raft_role import RaftRole
 from server.node.routing import ClientRouter
 from server.storage.opening import NodeStorage
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # a dataclass would resolve a lazy import
     from server.cluster.ft.group import FtGroup
     from server.node.certificate_inventory import CertificateInventory
     from server.node.certificate_renewal import CertificateRenewal

@@ -3,7 +3,7 @@
 from enum import IntEnum
 from typing import Final
 
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 KEY_BYTES: Final = 32
 NONCE_BYTES: Final = 12

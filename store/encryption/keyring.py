@@ -15,8 +15,8 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import count
 from typing import Final
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from store.encryption.ciphers import KEY_BYTES, NONCE_BYTES, TAG_BYTES, Cipher, create_aead
 from store.encryption.operator_key import SALT_BYTES, OperatorKey, WrappingKey

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from hashlib import scrypt
 from typing import Final
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from store.encryption.ciphers import KEY_BYTES, NONCE_BYTES, Cipher
 from store.encryption.payloads import master_key

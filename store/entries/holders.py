@@ -214,7 +214,7 @@ class Holders:
 
     def held(self) -> list[int]:
         """Return all pending sequences in ascending order."""
-        return list(chain.from_iterable(compress(count(base), page) for base, page in self.pages()))
+        return [*compress(count(base), page) for base, page in self.pages()]
 
     def held_by(self, slots: Collection[int]) -> defaultdict[int, list[int]]:
         """Return the pending sequences of each of `slots`, in ascending order."""

@@ -16,7 +16,7 @@ subscription has, so the original ignores them. The `delays` are stored like the
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import chain, zip_longest
+from itertools import zip_longest
 from typing import Final
 
 from store.machine.state import QueueGroup, State, Subscription
@@ -97,7 +97,7 @@ class PendingTable:
     def take(self) -> PendingChanges:
         changes, self._changes = self._changes, PendingChanges()
         rows, self._rows = self._rows, {}
-        changes.rows = list(chain.from_iterable(rows.values()))
+        changes.rows = [*some for some in rows.values()]
         return changes
 
     def recover(self, subscription_id: int, last_sent: int, rows: Iterable[PendingRow]) -> tuple[int, frozenset[int]]:

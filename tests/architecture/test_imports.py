@@ -76,6 +76,7 @@ def test_optional_libraries_are_imported_only_when_used() -> None:
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     unused = {
         "backports.zstd",
+        "cryptography.hazmat",
         "httptools",
         "msgpack",
         "nkeys",
@@ -84,6 +85,7 @@ def test_optional_libraries_are_imported_only_when_used() -> None:
         "server.monitoring.status.survey",
         "psycopg",
         "pymysql",
+        "raft.peers.peers",
         "rich",
         "typer",
         "server.storage.database",

@@ -26,7 +26,7 @@ from server.nats.output_buffer import OutputBuffer
 from server.node.leader.commit_gate import CommitGate
 from server.runtime.time_slices import TIME_SLICE_MAX_NS, run_slice
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # a dataclass would resolve a lazy import
     from server.cluster.ft.group import FtGroup
 
 logger = logging.getLogger(__name__)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from types import MappingProxyType, SimpleNamespace
+from types import SimpleNamespace
 from typing import NamedTuple
 
 from google.protobuf.message import Message
@@ -244,7 +244,7 @@ class Client:
         max_in_flight: int = 1024,
         ack_wait_s: int = 30,
         start: pb.StartPosition = pb.First,
-        fields: Mapping[str, object] = MappingProxyType({}),
+        fields: Mapping[str, object] = frozendict(),
     ) -> bytes:
         request = pb.SubscriptionRequest(
             clientID=self.client_id,

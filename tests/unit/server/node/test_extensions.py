@@ -25,6 +25,7 @@ options.jetstream = JetStreamOptions(mirror=("foo",) if "mirror" in sys.argv els
 options.cluster_group = "eu" if "group" in sys.argv else ""
 options.partitioning = "partitioning" in sys.argv
 options.allow_data_requests = "requests" in sys.argv
+options.ft_group = ""
 _import_server(options)
 print_extensions()
 build_extensions(port, MagicMock() if options.jetstream.is_used else None)
