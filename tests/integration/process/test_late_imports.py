@@ -22,8 +22,6 @@ from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import READY_TEXT, SIGTERM_STATUS, ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 
-pytestmark = pytest.mark.spec("O1541")
-
 RECORDING = """
 import asyncio, logging, signal, sys, threading
 from server.cli.main import main
@@ -92,6 +90,7 @@ def free_descriptors(server: ServerProcess, count: int) -> Iterator[None]:
         resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
 
 
+@pytest.mark.spec("O1541")
 def test_full_disk_and_stop_import_nothing(tmp_path: Path) -> None:
     with volume(tmp_path / "disk", 64) as disk, ServerProcess(directory=disk / "data", command=COMMAND) as server:
         server.wait_for_log(IS_RECORDING)
@@ -101,6 +100,7 @@ def test_full_disk_and_stop_import_nothing(tmp_path: Path) -> None:
     assert late_imports(server) == []
 
 
+@pytest.mark.spec("O1541")
 def test_error_is_logged_with_its_traceback_without_a_free_descriptor() -> None:
     with ServerProcess(store="MEMORY", command=COMMAND) as server:
         server.wait_for_log(IS_RECORDING)
@@ -113,6 +113,7 @@ def test_error_is_logged_with_its_traceback_without_a_free_descriptor() -> None:
     assert late_imports(server) == []
 
 
+@pytest.mark.spec("O1541")
 def test_failover_of_a_cluster_imports_nothing() -> None:
     cluster = ThreeNodes(options=("-encrypt", "-encryption_key", "key", "-file_compress"))
     for node in cluster.nodes.values():
@@ -129,6 +130,7 @@ def test_failover_of_a_cluster_imports_nothing() -> None:
     assert [line for node in cluster.nodes.values() for line in late_imports(node)] == []
 
 
+@pytest.mark.spec("O1541")
 def test_failover_of_an_ft_group_imports_nothing(tmp_path: Path) -> None:
     (tmp_path / "stan.conf").write_text("streaming { partitioning: true, store_limits { channels { orders: {} } } }")
     options = ("-ft_group", "ft", "-sc", str(tmp_path / "stan.conf"), "-encrypt", "-encryption_key", "key")
@@ -145,6 +147,7 @@ def test_failover_of_an_ft_group_imports_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("has_port", [False, True])
+@pytest.mark.spec("O1541")
 def test_requests_of_operators_import_only_in_threads(has_port: bool) -> None:
     with ServerProcess(command=COMMAND, monitoring=has_port) as server:
         server.wait_for_log(IS_RECORDING)
@@ -162,6 +165,7 @@ def test_requests_of_operators_import_only_in_threads(has_port: bool) -> None:
     assert late_imports(server, "on the loop") == []
 
 
+@pytest.mark.spec("O1541")
 def test_first_local_status_survives_exhausted_descriptors() -> None:
     with ServerProcess(store="MEMORY", command=COMMAND) as server, ThreadPoolExecutor() as pool:
         server.wait_for_log(IS_RECORDING)
@@ -171,6 +175,7 @@ def test_first_local_status_survives_exhausted_descriptors() -> None:
         assert status.result().status == 0, status.result()
 
 
+@pytest.mark.spec("O1541")
 def test_first_local_data_request_can_be_repeated_after_a_failed_import() -> None:
     with ServerProcess(store="MEMORY", command=COMMAND) as server:
         server.wait_for_log(IS_RECORDING)
