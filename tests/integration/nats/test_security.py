@@ -18,6 +18,7 @@ from server.errors import NatsUnavailableError
 from server.nats.address import Login
 from server.nats.dial import NO_CLIENT_CERTIFICATE, NO_TLS, Security, build_security
 from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
+from stan_common.tls import load_system_cas
 from tests.support.clients.full_session import use_everything
 from tests.support.clients.raw_client import RawClient
 from tests.support.network.certificates import (
@@ -475,7 +476,6 @@ async def test_connect_is_retried_if_nats_disconnects_while_the_system_cas_are_l
     The retry must not load them again, and must still verify the certificate.
     """
     monkeypatch.setenv("SSL_CERT_FILE", pki.ca if is_trusted else pki.other_ca)
-    load = ssl.SSLContext.load_default_certs
     loads = []
     with NatsProcess(configuration=tls_section(pki.loopback)) as nats:
 
@@ -483,9 +483,9 @@ async def test_connect_is_retried_if_nats_disconnects_while_the_system_cas_are_l
             loads.append(context)
             nats.kill()  # the same end of the connection as after a handshake timeout, without waiting for one
             nats.start()
-            load(context)
+            load_system_cas(context)
 
-        monkeypatch.setattr(ssl.SSLContext, "load_default_certs", load_until_disconnected)
+        monkeypatch.setattr("server.nats.tls.load_system_cas", load_until_disconnected)
         given = Security(tls_context=TlsFiles(ClientTls()).context)
         if is_trusted:
             await works(nats, given)

@@ -2,7 +2,9 @@
 
 import datetime as dt
 import os
+import shutil
 import ssl
+import subprocess
 import sys
 from pathlib import Path
 
@@ -112,6 +114,51 @@ def test_system_cas_are_trusted_by_default(pki: Pki, monkeypatch: pytest.MonkeyP
     context = TlsFiles(ClientTls()).context()
     assert context.get_ca_certs() == []  # most NATS servers want no TLS, and reading them takes long
     shake(context, serving(pki.server), NAME)
+
+
+@pytest.mark.spec("O631")
+def test_system_cas_are_those_of_the_operating_system_unless_a_variable_names_others(
+    pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_trusted() -> bool:
+        try:
+            shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
+        except ssl.SSLCertVerificationError:
+            return False
+        return True
+
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    own_paths = ssl.get_default_verify_paths()._replace(cafile=pki.ca, openssl_cafile=pki.ca)
+    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: own_paths)
+    monkeypatch.setattr("stan_common.tls.CA_BUNDLES", ())
+    assert is_trusted()
+    monkeypatch.setattr("stan_common.tls.CA_BUNDLES", (f"{tmp_path}/missing.crt", pki.other_ca))
+    assert not is_trusted()
+
+    monkeypatch.setattr("stan_common.tls.CA_BUNDLES", (pki.ca,))
+    assert is_trusted()
+    monkeypatch.setenv("SSL_CERT_FILE", pki.other_ca)
+    assert not is_trusted()
+
+
+@pytest.mark.spec("O631")
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_directories_of_cas_apply_beside_the_file(pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (directory := tmp_path / "hashed").mkdir()
+    shutil.copy(pki.ca, directory)
+    subprocess.run(["openssl", "rehash", directory], check=True)
+    monkeypatch.setenv("SSL_CERT_FILE", pki.other_ca)
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    monkeypatch.setattr("stan_common.tls.CA_DIRECTORIES", (f"{tmp_path}/missing", str(directory)))
+    shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
+
+    monkeypatch.setenv("SSL_CERT_DIR", f"{tmp_path}/missing")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
+    monkeypatch.setenv("SSL_CERT_DIR", f"{tmp_path}/missing:{directory}")
+    shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
 
 
 @pytest.mark.spec("O76")

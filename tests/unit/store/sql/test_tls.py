@@ -4,7 +4,6 @@ import contextlib
 import os
 import re
 import shutil
-import ssl
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
@@ -132,8 +131,7 @@ def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 @pytest.fixture
 def trust(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
     """Return a function that makes a file the system's list of CAs."""
-    paths = ssl.get_default_verify_paths()
-    return lambda file: monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths._replace(cafile=file))
+    return lambda file: monkeypatch.setattr("stan_common.tls.CA_BUNDLES", (file,))
 
 
 def assert_refused(source: str, reason: str = "certificate verify failed") -> None:
