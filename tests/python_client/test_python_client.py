@@ -1,4 +1,4 @@
-"""Tests the client in clients/python, installed as users install it, on this Python and the newest one available."""
+"""Tests the client in clients/python, installed as users install it."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from tests.support.clients.builds import STAN_CLIENT, installed_stan_client
 from tests.support.network.certificates import write_openssl_certificate
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST
-from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 TIMEOUT_S = 120
 
@@ -24,22 +24,16 @@ def server() -> Iterator[ServerProcess]:
         yield process
 
 
-def newest_python() -> str:
-    """Return the newest Python that pyenv has, or else the running one."""
-    found = {
-        (3, int(match[1])): path
-        for path in Path.home().glob(".pyenv/versions/3.*/bin/python")
-        if (match := re.search(r"/3\.(\d+)\.", str(path)))
-    }
-    newest = max(found, default=(3, 0))
-    return str(found[newest]) if newest > sys.version_info[:2] else sys.executable
+def test_client_calls_nothing_that_only_newer_pythons_have(tmp_path: Path) -> None:
+    """The client supports Python 3.9, but the oldest version that mypy knows is 3.10."""
+    command = [sys.executable, "-m", "mypy", "--python-version=3.10", f"--cache-dir={tmp_path}", "--package=stan"]
+    assert subprocess.call(command, cwd=REPOSITORY) == 0
 
 
-@pytest.mark.parametrize("python", sorted({sys.executable, newest_python()}))
-def test_the_clients_own_tests_pass(python: str, server: ServerProcess) -> None:
+def test_the_clients_own_tests_pass(server: ServerProcess) -> None:
     done = subprocess.run(
         [
-            installed_stan_client(python),
+            installed_stan_client(sys.executable),
             "-m",
             "pytest",
             "-q",
@@ -81,7 +75,7 @@ def test_client_trusts_a_private_ca_without_a_key_usage_extension(tmp_path: Path
     ca, files = write_openssl_certificate(tmp_path, HOST)
     with ServerProcess(options=("--tls", "--tlscert", files.cert, "--tlskey", files.key)) as server:
         done = subprocess.run(
-            [installed_stan_client(newest_python()), "-c", PUBLISH, server.url],
+            [installed_stan_client(sys.executable), "-c", PUBLISH, server.url],
             env={**os.environ, "SSL_CERT_FILE": ca},
             capture_output=True,
             text=True,

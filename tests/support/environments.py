@@ -17,7 +17,6 @@ from tests.support.servers import installations
 from tests.support.servers.processes import LoggedProcess
 
 VARIABLE: Final = "TEST_ENVIRONMENT"
-PYTHONS: Final = ("debian-python", "newest-python")
 CONDITIONS: Final = (
     "overlayfs",
     "slow-volume",
@@ -31,7 +30,7 @@ CONDITIONS: Final = (
 MEMORY_LIMITS: Final = ("small-memory", "medium-memory")
 """Seeds draw only the first, which is also one of the CONDITIONS."""
 
-WORDS: Final = tuple(dict.fromkeys((*PYTHONS, *CONDITIONS, *MEMORY_LIMITS)))
+WORDS: Final = tuple(dict.fromkeys((*CONDITIONS, *MEMORY_LIMITS)))
 SERVER: Final = "server="
 """The prefix of a word that selects another server: a commit, a checkout, or a virtual environment that has one."""
 
@@ -63,7 +62,7 @@ class Environment:
             if word not in WORDS and not (word.startswith(SERVER) and word != SERVER):
                 allowed = ", ".join((*WORDS, f"{SERVER}COMMIT", f"{SERVER}DIRECTORY"))
                 raise ValueError(f"{VARIABLE}: unknown word {word!r}, allowed: {allowed}")
-        for prefixes in (PYTHONS, MEMORY_LIMITS, SERVER):
+        for prefixes in (MEMORY_LIMITS, SERVER):
             if len(found := [word for word in self.words if word.startswith(prefixes)]) > 1:
                 raise ValueError(f"{VARIABLE}: {found[0]!r} cannot be combined with {found[1]!r}")
 
@@ -79,10 +78,6 @@ class Environment:
 
     def missing_prerequisite(self) -> str:
         """Return why this machine cannot provide the environment, or "" if it can."""
-        if "debian-python" in self and not Path("/etc/debian_version").exists():
-            return "debian-python needs Debian"
-        if "newest-python" in self and not shutil.which(os.environ.get("NEWEST_PYTHON") or "micromamba"):
-            return "newest-python needs micromamba, or an interpreter in NEWEST_PYTHON"
         return hosts.missing_prerequisite((*hosts.CONTROLLERS, "cpu"))
 
     @contextmanager
@@ -96,21 +91,14 @@ class Environment:
             stack.enter_context(mock.patch.object(LoggedProcess, "server_command", command))
             yield
 
-    def python(self, directory: Path) -> str:
-        """Return the selected interpreter, or "" if there is none. It may be installed in `directory`."""
-        if "newest-python" in self:
-            return installations.newest_python(directory)
-        return "/usr/bin/python3" if "debian-python" in self else ""
-
     def _install(self, directory: Path) -> Path:
         """Return the path of the server's command."""
         server = next((word.removeprefix(SERVER) for word in self.words if word.startswith(SERVER)), None)
         if server and Path(server, "bin", COMMAND).exists():
             return Path(server, "bin", COMMAND).absolute()
-        python = self.python(directory / "python")
         if server and Path(server).is_dir():
-            return installations.install(directory / "venv", checkout=Path(server).resolve(), python=python) / COMMAND
-        return installations.install(directory / "venv", server, python=python) / COMMAND
+            return installations.install(directory / "venv", checkout=Path(server).resolve()) / COMMAND
+        return installations.install(directory / "venv", server) / COMMAND
 
     def mount_volume(self, stack: ExitStack) -> Path:
         """Return the directory of a new volume. It is never tmpfs, whose pages would count against a memory limit."""
@@ -151,6 +139,7 @@ def selected() -> Environment:
 
 
 def draw(seed: int) -> Environment:
-    """Return the combination of a seed."""
+    """Return the combination of a seed. It is never empty, because that would select the checkout's server."""
     chance = random.Random(f"environment {seed}")
-    return Environment((chance.choice(PYTHONS), *(word for word in CONDITIONS if chance.random() < 0.6)))
+    words = tuple(word for word in CONDITIONS if chance.random() < 0.6)
+    return Environment(words or CONDITIONS[:1])

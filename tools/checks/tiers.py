@@ -77,7 +77,7 @@ SIMULATION: Final = tuple(f"tests/simulation/test_{name}.py" for name in ("seeds
 ON_MYSQL: Final = tuple(f"tests/unit/store/sql/test_{name}.py" for name in ("plans", "survey", "chunked", "purge"))
 """The tests that run again on MySQL, whose query plans differ from MariaDB's. `tools/soak` runs the others there."""
 
-UNFAVOURABLE: Final = "debian-python,overlayfs,slow-volume,small-memory,cpu-limit,distant,expiry"
+UNFAVOURABLE: Final = "overlayfs,slow-volume,small-memory,cpu-limit,distant,expiry"
 """The environment of the step `environment`, unless TEST_ENVIRONMENT selects another."""
 
 IN_ENVIRONMENT: Final = (

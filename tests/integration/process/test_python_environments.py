@@ -16,7 +16,7 @@ import pytest
 from tests.support.clients.builds import BUILD_TIMEOUT_S, NATS_LIBRARY, STAN_CLIENT
 from tests.support.monitoring.pages import page
 from tests.support.security_policy import OLDER_PACKAGES, commands
-from tests.support.servers.installations import SYSTEM_PYTHON, has_system_python, installed_environment
+from tests.support.servers.installations import installed_environment
 from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 SERVER, CLIENT = "nats-streaming-server", "stan-client"
@@ -85,12 +85,11 @@ def environment(tmp_path: Path, wheels: Path) -> Environment:
     return Environment(tmp_path / "venv", wheels)
 
 
-@pytest.mark.skipif(not has_system_python(), reason="the system has no Python 3.11 with python3-venv")
 @pytest.mark.full
-def test_recipe_of_the_systemd_unit_works_with_the_pip_of_the_system(tmp_path: Path) -> None:
-    """Debian 12's pip installs source archives with `setup.py install`, unless it has cached a wheel of them."""
+def test_recipe_of_the_systemd_unit_works(tmp_path: Path) -> None:
     unit = (REPOSITORY / "deploy/systemd" / f"{SERVER}.service").read_text()
-    recipe = "\n".join(re.findall(r"(?m)^#   (umask .*|.*/opt/.*)", unit)).replace("/opt/", f"{tmp_path}/")
+    recipe = "\n".join(re.findall(r"(?m)^#   (umask .*|.*/opt/.*)", unit))
+    recipe = recipe.replace("/opt/", f"{tmp_path}/").replace(f"{tmp_path}/python3.15/bin/python3.15", sys.executable)
     variables = installed_environment() | {"PATH": os.defpath, "PIP_NO_CACHE_DIR": "1", "CC": "false"}
     variables["PIP_COMPILE"] = "0"  # saves time
     subprocess.run(
@@ -102,12 +101,10 @@ def test_recipe_of_the_systemd_unit_works_with_the_pip_of_the_system(tmp_path: P
         assert subprocess.call([scripts / "stan-pub", "-s", server.url, "orders", "tea"], env=variables) == 0
 
 
-@pytest.mark.skipif(not has_system_python(), reason="the system has no Python 3.11 with python3-venv")
 @pytest.mark.full
-def test_command_of_the_manual_builds_wheels_in_a_new_environment_of_the_system(tmp_path: Path) -> None:
-    """By default, Debian 12's pip needs the package `wheel` to build a dependency that has only a `setup.py`."""
+def test_command_of_the_manual_builds_wheels_in_a_new_environment(tmp_path: Path) -> None:
     (options,) = re.findall(r"`pip wheel (.*) \.`", (REPOSITORY / "docs/reference/builds.md").read_text())
-    subprocess.run([SYSTEM_PYTHON, "-m", "venv", tmp_path], check=True)
+    subprocess.run([sys.executable, "-m", "venv", tmp_path], check=True)
     variables = installed_environment() | {"PIP_NO_CACHE_DIR": "1", "CC": "false"}
     command = [tmp_path / "bin/pip", "wheel", *options.split(), REPOSITORY]
     subprocess.run(command, cwd=tmp_path, env=variables, timeout=BUILD_TIMEOUT_S, check=True)

@@ -22,7 +22,7 @@ from tests.support.endurance.run import Endurance, EnduranceError
 from tests.support.servers.installations import InstallationError, install
 from tests.support.servers.releases import NEWEST
 
-WORDS: Final = (*environments.PYTHONS, "overlayfs", "cpu-limit", "compression")
+WORDS: Final = ("overlayfs", "cpu-limit", "compression")
 """The words of TEST_ENVIRONMENT that apply. The run has its own memory limit, volumes, network and channels."""
 
 
@@ -42,13 +42,11 @@ def endure(options: argparse.Namespace, environment: environments.Environment, s
     commit, seed = options.commit, options.seed
     programs = build_programs()
     print(f"Seed {seed}: installing {commit or f'{NEWEST} and the checkout'}", flush=True)
-    python = environment.python(scratch / "python")
-    tested = install(scratch / "tested", commit, python=python)
-    # The last release keeps the default Python, because it may not install with the selected one.
+    tested = install(scratch / "tested", commit)
     former = tested if commit else install(scratch / "former", NEWEST)
     directory = Path(tempfile.mkdtemp(prefix=f"endurance-{seed}-"))
     with Endurance(former, tested, directory, seed, environment) as endurance:
-        endurance.say(f"the environment is {str(environment) or 'the default'}, with {(tested / 'python').resolve()}")
+        endurance.say(f"the environment is {str(environment) or 'the default'}")
         endurance.say(f"the logs are in {directory}")
         try:
             endurance.run(programs, options.minutes, options.cycles)

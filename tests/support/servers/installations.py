@@ -8,23 +8,16 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 TIMEOUT_S = 900
-SYSTEM_PYTHON = "/usr/bin/python3"
 
 
 class InstallationError(Exception):
     """A step of the installation failed. The message has its command and output."""
 
 
-def has_system_python() -> bool:
-    program = "import ensurepip, sys; sys.exit(sys.version_info < (3, 11))"
-    return Path(SYSTEM_PYTHON).exists() and subprocess.call([SYSTEM_PYTHON, "-c", program]) == 0
-
-
-def install(directory: Path, commit: str | None = None, *, checkout: Path = REPOSITORY, python: str = "") -> Path:
+def install(directory: Path, commit: str | None = None, *, checkout: Path = REPOSITORY) -> Path:
     """Create a virtual environment in `directory`, and return the directory of its commands.
 
     Without `commit`, the checkout is installed, including its uncommitted changes. pip needs its package index.
-    With `python`, the environment has that interpreter and the pip that comes with it, which starts without a cache.
     """
     directory = directory.resolve()
     with tempfile.TemporaryDirectory() as scratch:
@@ -34,27 +27,14 @@ def install(directory: Path, commit: str | None = None, *, checkout: Path = REPO
             full_hash = _run("git", "rev-parse", "--verify", f"{commit}^{{commit}}")
             _run("git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, source)
             _run("git", "-C", source, "checkout", "--quiet", "--detach", full_hash)
-        if python:
-            _run(python, "-m", "venv", directory)
-            pip = ("env", "PIP_NO_CACHE_DIR=1", directory / "bin/pip")  # the option would not reach an isolated build
-        else:
-            _run(sys.executable, "-m", "venv", "--without-pip", directory)
-            pip = (sys.executable, "-m", "pip", "--python", directory)
-        pip += ("install", "--quiet", "--compile", "--no-deps")
+        _run(sys.executable, "-m", "venv", "--without-pip", directory)
+        pip = (sys.executable, "-m", "pip", "--python", directory, "install", "--quiet", "--compile", "--no-deps")
         lock = source / "requirements/runtime.txt"
         if not lock.exists():
             lock = source / "requirements.lock"  # releases up to 0.8.0
         _run(*pip, "--requirement", lock)
         _run(*pip, source)
     return directory / "bin"
-
-
-def newest_python(directory: Path) -> str:
-    """Return the interpreter in NEWEST_PYTHON, or else install that of conda-forge in `directory`."""
-    if python := os.environ.get("NEWEST_PYTHON"):
-        return python
-    _run("micromamba", "create", "--quiet", "--yes", "--prefix", directory, "--channel", "conda-forge", "python")
-    return str(directory / "bin/python")
 
 
 def installed_environment() -> dict[str, str]:

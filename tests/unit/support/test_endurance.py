@@ -124,7 +124,7 @@ def test_scrub_must_finish_or_advance_without_findings(at_start: ScrubState, now
 
 def test_environment_that_the_run_cannot_provide_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TEST_ENVIRONMENT", "overlayfs,distant")
-    with pytest.raises(ValueError, match="does not support 'distant', allowed: debian-python, "):
+    with pytest.raises(ValueError, match="does not support 'distant', allowed: overlayfs, "):
         selected_environment()
 
 

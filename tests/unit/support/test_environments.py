@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from tests.support import environments
-from tests.support.environments import CONDITIONS, PYTHONS, VARIABLE
+from tests.support.environments import CONDITIONS, VARIABLE
 
 
 def test_setting_is_a_list_of_words(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -16,9 +16,9 @@ def test_setting_is_a_list_of_words(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("distant,overlay", "unknown word 'overlay', allowed: debian-python, newest-python, overlayfs, "),
+        ("distant,overlay", "unknown word 'overlay', allowed: overlayfs, "),
         ("server=", "unknown word 'server='"),
-        ("debian-python,newest-python", "'debian-python' cannot be combined with 'newest-python'"),
+        ("small-memory,medium-memory", "'small-memory' cannot be combined with 'medium-memory'"),
         ("server=a,server=b", "'server=a' cannot be combined with 'server=b'"),
     ],
 )
@@ -31,5 +31,5 @@ def test_wrong_word_is_named(text: str, error: str, monkeypatch: pytest.MonkeyPa
 def test_seeds_draw_every_pair_of_words() -> None:
     drawn = [environments.draw(seed) for seed in range(40)]
     assert drawn[7] == environments.draw(7)
-    for pair in (*itertools.product(PYTHONS, CONDITIONS), *itertools.combinations(CONDITIONS, 2)):
+    for pair in itertools.combinations(CONDITIONS, 2):
         assert any(set(pair) <= set(one.words) for one in drawn), pair
