@@ -2,7 +2,9 @@
 
 import hashlib
 import importlib.metadata
+import platform
 import runpy
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -18,8 +20,7 @@ LIBRARY_DIGEST = "a228d8d2e8f65c3574b2f262f726637aae7da3db867667153582150b14f9c3
 def spare_library() -> dict[str, str]:
     """Map the library's modules to their paths in the wheel. server/nats/library.py explains the copy.
 
-    The modules are compared with a pinned digest, because Debian 12's pip installs the library with `setup.py install`,
-    which records no hashes.
+    The modules are compared with a pinned digest, because nats-py installs a package of the same name over them.
     """
     files = importlib.metadata.files(LIBRARY) or ()
     modules = sorted((file for file in files if file.parts[0] == "nats" and file.suffix == ".py"), key=str)
@@ -34,6 +35,11 @@ class BuildHook(BuildHookInterface):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Generate the files in a temporary directory, and include them in the build."""
+        if sys.version_info < (3, 15):  # pip reads requires-python only from the finished wheel
+            sys.exit(
+                f"Python 3.15 or newer is required, but this is Python {platform.python_version()}."
+                ' See "Get Python 3.15" in docs/operate/install.md.'
+            )
         self._scratch = tempfile.TemporaryDirectory()
         scratch = Path(self._scratch.name)
         is_editable = version == "editable"
@@ -66,7 +72,7 @@ class BuildHook(BuildHookInterface):
         return [name]
 
     def _write_spare_licence(self, scratch: Path) -> str:
-        """Write the library's licence, which `setup.py install` omits. It is ours without the empty first line."""
+        """Write the library's licence, which an installation may omit. It is ours without the empty first line."""
         licence = scratch / "LICENSE"
         licence.write_text(Path(self.root, "LICENSE").read_text(encoding="utf-8").removeprefix("\n"), encoding="utf-8")
         return str(licence)

@@ -35,7 +35,7 @@ def test_no_page_links_to_the_internals_or_cites_the_specification() -> None:
 
 def test_pipx_installs_a_path_and_never_a_bare_name() -> None:
     """For pipx, a directory's bare name is that of a package, which it downloads."""
-    sources = re.findall(r"pipx install (?:--\S+ )*([^\s`]+)", "\n".join(pages().values()))
+    sources = re.findall(r"pipx install (?:--python \S+ |--\S+ )*([^\s`]+)", "\n".join(pages().values()))
     assert sources
     assert [source for source in sources if source != "." and "/" not in source] == []
 

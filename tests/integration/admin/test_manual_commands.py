@@ -349,7 +349,9 @@ SYSTEMCTL = """systemctl() {
 EXEC_RELOAD = (
     "MAINPID=$! sh -c \"$(sed -n 's/^ExecReload=//p' etc/systemd/system/nats-streaming-server.service.d/release.conf)\""
 )
-VENV = 'python3() { mkdir -p "$3"; cp -R bin "$3"; ln -s /bin/true "$3/bin/pip"; }'
+VENV = """mkdir -p opt/python3.15/bin
+printf '#!/bin/sh\\n%s\\n' 'mkdir -p "$3"; cp -R bin "$3"; ln -s /bin/true "$3/bin/pip"' > opt/python3.15/bin/python3.15
+chmod +x opt/python3.15/bin/python3.15"""
 """Stand-ins for systemd, and for an installation, which needs a package index."""
 
 

@@ -26,7 +26,7 @@ WITHOUT_ENSUREPIP = f"""#!/bin/sh
 [ "$2" = venv ] || exec {sys.executable} "$@"
 {sys.executable} "$@" --without-pip && rm .venv/bin/activate && exit 1
 """
-"""A Python that leaves what Debian's does without python3-venv."""
+"""A Python that leaves what Debian's does without its package for venv."""
 
 
 @pytest.fixture
@@ -77,18 +77,33 @@ def test_setup_reinstalls_after_an_upgrade_of_the_system_python(checkout: Path) 
     assert (library / "site-packages/tea.py").exists()
 
 
-def test_advice_for_an_unsuitable_python_works(checkout: Path) -> None:
-    options = {"cwd": checkout, "env": os.environ | {"PYTHON": "false"}, "text": True}
+def older_python(path: Path) -> str:
+    """Write an interpreter that reports version 3.14.2, and is otherwise the one in the checkout's .venv."""
+    older = "import sys; sys.version_info = (3, 14, 2)"
+    path.write_text(f"""#!/bin/sh
+[ "$1" != --version ] || exec echo Python 3.14.2
+for code; do :; done
+exec "$(dirname "$0")/python3.15" -c "{older}; $code"
+""")
+    path.chmod(0o755)
+    return str(path)
+
+
+def test_environment_of_an_older_python_is_replaced_but_only_by_a_suitable_one(checkout: Path) -> None:
+    assert start(checkout).wait() == 0
+    scripts = checkout / ".venv/bin"
+    for name in ("python", "python3.15"):
+        (scripts / name).unlink()
+    (scripts / "python3.15").symlink_to(Path(sys.executable).resolve())
+    older = older_python(scripts / "python")
+
+    options = {"cwd": checkout, "env": os.environ | {"PYTHON": older}, "text": True}
     refused = subprocess.run(["tools/setup", "nox"], capture_output=True, check=False, **options)
-    (advice,) = re.findall(r"'(.*)', and then repeat your command", refused.stderr)
+    assert refused.returncode == 1
+    assert f"Python 3.15 or newer is required, but {older} is Python 3.14.2" in refused.stderr
+    assert list(checkout.glob(".venv/lib/*/site-packages/tea.py"))
 
-    selection = advice.replace("/path/to/python3.11", sys.executable)
-    assert subprocess.call(["sh", "-c", f"{selection}; tools/setup nox"], **options) == 0
-
-
-def test_python_that_pyenv_offers_only_outside_the_checkout_is_used(checkout: Path) -> None:
-    (checkout / ".python-version").write_text("3.99\n")
-    shim = checkout / "shim"
-    shim.write_text(f'#!/bin/sh\n[ ! -f .python-version ] && exec {sys.executable} "$@"\n')
-    shim.chmod(0o755)
-    assert subprocess.call(["tools/setup", "nox"], cwd=checkout, env=os.environ | {"PYTHON": str(shim)}) == 0
+    (selection,) = re.findall(r"export PYTHON=", refused.stderr)
+    assert subprocess.call(["sh", "-c", f"{selection}{sys.executable}; tools/setup nox"], **options) == 0
+    assert (scripts / "python").is_symlink()
+    assert list(checkout.glob(".venv/lib/*/site-packages/tea.py"))
