@@ -27,8 +27,8 @@ from tests.support.checkers.history import Kind, Recording
 
 COUNTED_PACKAGES = ("server.", "raft.", "store.", "stan_common.", "pysyncobj.")
 
-UNCOUNTED = {"<listcomp>", "<setcomp>", "<dictcomp>", "<string>"}
-"""Comprehensions, which are calls only before Python 3.12, and the file name of generated constructors."""
+GENERATED_FILE = "<string>"
+"""The file name of generated constructors, whose calls are not counted."""
 
 PUBLISHES = 16
 
@@ -64,12 +64,12 @@ def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]
         if event == "return" and frame is check:
             check = None
         elif event == "call" and check is None:
-            module, names = frame.f_globals.get("__name__", ""), (frame.f_code.co_name, frame.f_code.co_filename)
+            module = frame.f_globals.get("__name__", "")
             if module == "tests.simulation.checks":
                 check = frame
                 if frame.f_code.co_name == "after_call":
                     callbacks[frame.f_locals["process"].host.node_id] += 1
-            elif module.startswith(COUNTED_PACKAGES) and UNCOUNTED.isdisjoint(names):
+            elif module.startswith(COUNTED_PACKAGES) and frame.f_code.co_filename != GENERATED_FILE:
                 process = getattr(asyncio._get_running_loop(), "owner", None)  # noqa: SLF001  None outside a loop
                 if process is not None:
                     counts[process.host.node_id] += 1

@@ -1,8 +1,7 @@
 """Finds files without mistaking an error for a missing file.
 
-From Python 3.14 on, `Path.exists` and its relatives return False after any error, and from 3.13 on, `Path.glob` omits a
-directory that it cannot list. After an I/O error or a stale NFS handle, the server would then skip data. The functions
-here raise OSError instead, on every version of Python.
+`Path.exists` and its relatives return False after any error, and `Path.glob` omits a directory that it cannot list.
+After an I/O error or a stale NFS handle, the server would then skip data. The functions here raise OSError instead.
 """
 
 import errno

@@ -28,8 +28,6 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from stan_common.mapped_files import find
-
 SegmentData = bytes | mmap
 
 FRAME_MAGIC: Final = b"RJF\x01"
@@ -209,7 +207,7 @@ def decode_content(data: SegmentData, at: int, header: JournalHeader) -> bytes |
 
 def find_newer_header(data: SegmentData, at: int, sequence: int, seed: int) -> tuple[int, JournalHeader] | None:
     """Return the offset and header of the first frame from offset `at` on whose number exceeds `sequence`, or None."""
-    while (at := find(data, FRAME_MAGIC, at)) >= 0:
+    while (at := data.find(FRAME_MAGIC, at)) >= 0:
         if at % FRAME_ALIGNMENT == 0:
             header = decode_header(data, at, seed)
             if header is not None and header.sequence > sequence:

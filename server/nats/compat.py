@@ -8,7 +8,7 @@ that.
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from ipaddress import ip_address
 from types import ModuleType
 from typing import Any, Final
@@ -73,10 +73,10 @@ def check(client_module: ModuleType) -> None:
 def proxy() -> ModuleType:
     """Return a module that behaves like asyncio, except that `LOOP_FUNCTIONS` accept and ignore `loop=`."""
     module = ModuleType(PROXY_NAME)
-    replaced: dict[str, Callable[..., Any]] = {"wait_for": _wait_for, "open_connection": _open_connection}
     for name in LOOP_FUNCTIONS:
-        setattr(module, name, _without_loop(replaced.get(name) or getattr(asyncio, name)))
-    # Python 3.14 deprecates asyncio.iscoroutinefunction, and 3.16 removes it.
+        function = _open_connection if name == "open_connection" else getattr(asyncio, name)
+        setattr(module, name, _without_loop(function))
+    # asyncio.iscoroutinefunction is deprecated, and Python 3.16 removes it.
     module.__dict__["iscoroutinefunction"] = inspect.iscoroutinefunction
     module.__dict__["__getattr__"] = lambda name: getattr(asyncio, name)
     return module
@@ -88,12 +88,6 @@ async def _open_connection(host: str, port: int, **options: Any) -> Any:
     except ValueError:  # only a name can have several addresses
         options["happy_eyeballs_delay"] = NEXT_ADDRESS_S
     return await asyncio.open_connection(host, port, **options)
-
-
-async def _wait_for(awaitable: Awaitable[Any], timeout_s: float | None) -> Any:
-    """Replace `asyncio.wait_for`, which in Python 3.11 ignores a cancellation that coincides with the result."""
-    async with asyncio.timeout(timeout_s):
-        return await awaitable
 
 
 def _without_loop(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -6,7 +6,6 @@ first page. `store.lmdb.stored` puts a mark and a checksum in front.
 """
 
 import struct
-import sys
 from functools import cache
 from importlib import import_module
 from types import ModuleType
@@ -70,11 +69,10 @@ class CompressionBackoff:
 @cache
 def load_zstd() -> ModuleType:
     """Import the library on first use, because Python can be built without it. Raises StoreError."""
-    name = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
     try:
-        return import_module(name)
+        return import_module("compression.zstd")
     except ImportError as error:
-        raise StoreError(f"compressed messages need the Python module {name}: {error}") from error
+        raise StoreError(f"compressed messages need the Python module compression.zstd: {error}") from error
 
 
 def compress(data: bytes | memoryview) -> bytes | None:

@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from stan_common.mapped_files import find
 from store.constants import BLOCK_MAX_BYTES
 from store.encryption.payloads import looks_encrypted
 from store.entries.block import HEADER, LENGTH_BYTES, encoded_bytes
@@ -234,12 +233,12 @@ class MessageReader:
         The search looks for the channel's name, which is preceded in a record only by the header and the sequence.
         """
         subject_field = self.subject_field
-        field_at = find(data, subject_field, offset + 1)
+        field_at = data.find(subject_field, offset + 1)
         while field_at >= 0:
             for begin in range(field_at - 2, max(field_at - 12, offset + HEAD.size), -1):
                 if data[begin] == 0x08 and _is_intact(data, begin - HEAD.size, self.checksum):
                     return begin - HEAD.size
-            field_at = find(data, subject_field, field_at + 1)
+            field_at = data.find(subject_field, field_at + 1)
         return len(data)
 
 

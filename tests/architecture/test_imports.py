@@ -75,7 +75,6 @@ def test_optional_libraries_are_imported_only_when_used() -> None:
     code = "import sys, server.node.app, server.node.launch, server.cli.serve_command; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     unused = {
-        "backports.zstd",
         "cryptography.hazmat",
         "httptools",
         "msgpack",

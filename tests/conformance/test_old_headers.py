@@ -1,4 +1,4 @@
-"""The server works with a Python that was built with old system headers, such as conda-forge's 3.11.0."""
+"""The server works with a Python that was built with old system headers, such as conda-forge's."""
 
 import fcntl
 import os

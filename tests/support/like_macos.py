@@ -24,7 +24,7 @@ F_FULLFSYNC: Final = 51
 FULL_SYNC_TEXT: Final = "F_FULLFSYNC of inode {}."
 
 LINUX_ONLY: Final = {
-    os: "fdatasync posix_fadvise posix_fallocate O_DIRECT waitid pidfd_open removexattr sched_getaffinity",
+    os: "fdatasync posix_fadvise posix_fallocate O_DIRECT pidfd_open removexattr sched_getaffinity",
     fcntl: "F_SETLEASE F_SETSIG F_GETPIPE_SZ",
     socket: "SO_PEERCRED TCP_USER_TIMEOUT",
     time: "CLOCK_BOOTTIME",

@@ -271,7 +271,7 @@ def run_connected[Result](address: ClusterAddress, work: Callable[[Link], Awaita
             return await work(link)
 
     try:
-        return run_in_new_loop(run())
+        return asyncio.run(run())
     except (NatsUnavailableError, NoLeaderError) as error:
         text = str(error)
         if address.server == ClusterAddress().server and (options := local.server_options()):
@@ -279,20 +279,6 @@ def run_connected[Result](address: ClusterAddress, work: Callable[[Link], Awaita
         fail(text)
     except ServerError as error:
         fail(str(error))
-
-
-def run_in_new_loop[Result](work: Awaitable[Result]) -> Result:
-    """Run `work` like `asyncio.run`, but without making its result that of the main task.
-
-    When Python 3.11 restores the SIGINT handler, it builds the `repr` of that task twice, including the whole result.
-    """
-    results: list[Result] = []
-
-    async def run() -> None:
-        results.append(await work)
-
-    asyncio.run(run())
-    return results[0]
 
 
 def describe_cluster(cluster_id: str) -> str:

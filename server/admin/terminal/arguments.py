@@ -117,7 +117,7 @@ def check_arguments(ctx: Any, args: list[str]) -> None:
         removes_backups = path == ["backup"] and any(word.partition("=")[0] == "--keep" for word in words)
         keeps_data = " ".join(path) in KEEPING_DATA and not removes_backups
         if not keeps_data and any("--yes" in parameter.opts for parameter in parameters):
-            # From Python 3.14 on, Typer's wrapper lacks the annotations that were assigned to the function.
+            # Typer's wrapper lacks the annotations that were assigned to the function.
             _check(parameters, get_type_hints(inspect.unwrap(command.callback)), words)
 
 

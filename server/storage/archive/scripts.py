@@ -192,7 +192,7 @@ class ArchiveScripts:
 
 
 def _exit_descriptor(process: Popen[bytes]) -> int:
-    """Return a file descriptor that becomes readable when the child process exits. On Linux, the child is not reaped.
+    """Return a file descriptor that becomes readable when the child process exits. The child is not reaped.
 
     `os.pidfd_open` does the same, but some builds of Python, such as conda's, do not have it.
     """
@@ -200,10 +200,10 @@ def _exit_descriptor(process: Popen[bytes]) -> int:
 
     def wait() -> None:
         with suppress(ChildProcessError):
-            if sys.platform == "linux":
-                os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
-            else:  # on macOS, `os.waitid` needs Python 3.13
+            if sys.platform == "win32":
                 process.wait()
+            else:
+                os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
         os.close(writing)
 
     threading.Thread(target=wait, name="archive-exit", daemon=True).start()

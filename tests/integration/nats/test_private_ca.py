@@ -1,6 +1,6 @@
 """Every TLS client accepts a CA made with plain `openssl req -x509`, and still verifies certificates (O631).
 
-Python refuses such a CA by default from 3.13 on, so `tools/check --all versions` runs this file on the newest one.
+Python refuses such a CA by default.
 """
 
 import os

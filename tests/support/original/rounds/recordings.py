@@ -72,7 +72,6 @@ async def _write(one: Round) -> Memory:
 def unpack(name: str, site: Site) -> tuple[Memory, View]:
     """Give the site's node the directories of a recording. Return its clients and the expected view."""
     with tarfile.open(DIRECTORY / f"{name}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(site.homes["a"])
     expected = json.loads((site.homes["a"] / EXPECTED).read_text())
     memory = Memory(**expected["memory"])

@@ -98,18 +98,6 @@ async def test_wait_for_ignores_the_loop_argument() -> None:
 
 
 @pytest.mark.asyncio
-async def test_cancelled_wait_for_raises_even_if_its_result_is_available() -> None:
-    """Python 3.11 would return the result, and closing a connection that is being established would hang."""
-    answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-    waiting = asyncio.create_task(compat.proxy().wait_for(answer, 5))
-    await asyncio.sleep(0)
-    answer.set_result(7)
-    waiting.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await waiting
-
-
-@pytest.mark.asyncio
 async def test_open_connection_ignores_the_loop_argument() -> None:
 
     async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

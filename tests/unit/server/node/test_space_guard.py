@@ -61,7 +61,7 @@ async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch,
         await asyncio.wait_for(done, 30)
     node.trim(data.log[-1].index)
     router = SimpleNamespace(leadership=None, parser=SimpleNamespace(max_payload=1), refuse_publishes=lambda *_: None)
-    loop.create_task = asyncio.create_task  # from Python 3.14 on, a task cannot run inside that of another loop
+    loop.create_task = asyncio.create_task  # a task cannot run inside that of another loop
     guard = SpaceGuard(data, node, router, loop, reloader_with(options), MagicMock(), dict)
     guard.start()
     loop.move(rounds * MEASURE_INTERVAL_S)

@@ -15,7 +15,6 @@ from store.errors import CorruptionError, EncryptedSourceError
 from store.original import messages as module
 from store.original.messages import MessageReader
 from tests.support.original.store import VERSION, message, record
-from tests.support.stores.guarded_map import guarded_map
 
 CHANNEL = "foo"
 
@@ -85,12 +84,6 @@ def test_truncated_file_is_reported_and_can_be_salvaged(size):
     found, reader = read(data, is_salvaging=True)
     assert found == expected
     assert [loss.where for loss in reader.losses] == [f"msgs.1.dat, byte {begin}"]
-
-
-def test_salvage_does_not_search_past_the_end_of_a_mapped_file():
-    with guarded_map(slice_of(*WHOLE)[:-1]) as data:
-        found, _ = read(data, is_salvaging=True)
-    assert found == dict(enumerate(WHOLE[:-1], 1))
 
 
 @pytest.mark.spec("O534")

@@ -41,7 +41,6 @@ async def test_a_takeover_serves_what_the_original_served(name, tmp_path):
 def extracted(name, directory):
     """Extract an archive and return its directory."""
     with tarfile.open(ARCHIVES[name]) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(directory)
     return directory / name
 
