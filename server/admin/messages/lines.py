@@ -19,7 +19,7 @@ LINE_MAX_CHARS: Final = 65 * 1024 * 1024
 
 OBJECT_MAX_LINES: Final = 10_000
 
-_DETECTION_BYTES: Final = 4
+DETECTION_BYTES: Final = 4
 """The number of bytes that `json.detect_encoding` needs. A pipe may deliver fewer at first."""
 
 _ALLOWED: Final = "messages as `messages ls --json` or `jq .` prints them"
@@ -95,7 +95,7 @@ class MessageLines:
         is_final = not chunk
         if self._decoder is None:
             chunk = self._head = self._head + chunk
-            if len(chunk) < _DETECTION_BYTES and not is_final:
+            if len(chunk) < DETECTION_BYTES and not is_final:
                 return ""
             encoding = json.detect_encoding(chunk)
             errors = "surrogateescape" if encoding.startswith("utf-8") else "surrogatepass"

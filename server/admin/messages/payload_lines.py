@@ -4,18 +4,16 @@ A payload is a line's bytes without its LF or CRLF. Only a byte order mark makes
 """
 
 import codecs
+import json
+import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from server.admin.messages.lines import ChangedInputError, ListedMessage, Place, UnpublishableError
+from server.admin.messages.lines import DETECTION_BYTES, ChangedInputError, ListedMessage, Place, UnpublishableError
 from server.errors import ServerError
 
-_ENCODINGS: Final = {
-    codecs.BOM_UTF32_LE: "utf-32",  # it begins with the mark of UTF-16
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
+_LEADING_MARKS: Final = re.compile(rb"\A(?:%b)+" % codecs.BOM_UTF8)
+"""Byte order marks at the start of a line. Each of several joined files can bring one."""
 
 
 class PayloadLines:
@@ -30,13 +28,14 @@ class PayloadLines:
         self._max_bytes = max_bytes
         self._notify = notify
         self._head: bytes | None = b""
-        """The first bytes, while they may still become a byte order mark. None once the encoding is known."""
+        """The first bytes, until they show the encoding. None once that is known."""
         self._decoder: codecs.IncrementalDecoder | None = None
         self._number = 1
         """The number of the line that is being read."""
         self._start = bytearray()
         """The part of that line that was in earlier chunks."""
         self._had_other_encoding = False
+        self._had_inner_mark = False
 
     def feed(self, chunk: bytes) -> Iterator[ListedMessage]:
         """Yield the messages that `chunk` completes. An empty chunk ends the input. Raises ServerError."""
@@ -51,8 +50,8 @@ class PayloadLines:
         self._start += rest
         if self._number <= self._after.line:
             del self._start[1:]  # a line of any length can be skipped
-        elif len(self._start) > self._max_bytes + len(b"\r"):
-            self._check(bytes(self._start))
+        elif len(self._start) > self._max_bytes + len(codecs.BOM_UTF8 + b"\r"):
+            self._check(_payload_of(bytes(self._start)))
         if not chunk:
             yield from self._finish()
 
@@ -64,19 +63,19 @@ class PayloadLines:
             raise ChangedInputError(f"{self._after.option} does not fit this input: it ends at line {self._number - 1}")
 
     def _convert(self, chunk: bytes) -> bytes:
-        """Remove a byte order mark, and convert the UTF-16 or UTF-32 that it announces to UTF-8."""
+        """Convert the UTF-16 or UTF-32 that a byte order mark announces to UTF-8."""
         is_final = not chunk
         if self._head is not None:
             chunk = self._head + chunk
-            may_become_mark = any(mark.startswith(chunk) for mark in (codecs.BOM_UTF8, *_ENCODINGS))
-            if may_become_mark and not is_final:
+            if len(chunk) < DETECTION_BYTES and b"\n" not in chunk and not is_final:
                 self._head = chunk
                 return b""
             self._head = None
-            if encoding := next((name for mark, name in _ENCODINGS.items() if chunk.startswith(mark)), None):
+
+            # The other results are guesses from NUL bytes, which would also turn binary data into text.
+            if (encoding := json.detect_encoding(chunk)) in ("utf-16", "utf-32"):
                 # Lone surrogates are kept, to fail only their own line.
                 self._decoder = codecs.getincrementaldecoder(encoding)("surrogatepass")
-            chunk = chunk.removeprefix(codecs.BOM_UTF8)
 
         if self._decoder is None:
             return chunk
@@ -88,7 +87,7 @@ class PayloadLines:
     def _read_line(self, line: bytes) -> ListedMessage | None:
         message = None
         if self._number > self._after.line:
-            if payload := line.removesuffix(b"\r"):
+            if payload := _payload_of(line):
                 self._check(payload)
                 message = ListedMessage(Place(self._number), payload, "")
             else:
@@ -121,7 +120,14 @@ class PayloadLines:
                 " (max_payload minus the protocol overhead)",
             )
 
-        if self._had_other_encoding or payload.isascii():
+        if payload.isascii():
+            return
+        if codecs.BOM_UTF8 in payload and not self._had_inner_mark:
+            self._had_inner_mark = True
+            self._notify(
+                f"line {number} contains a byte order mark: if files were joined, one lacks its last line ending"
+            )
+        if self._had_other_encoding:
             return
         try:
             payload.decode()
@@ -131,3 +137,7 @@ class PayloadLines:
                 raise UnpublishableError(Place(number), problem) from None
             self._had_other_encoding = True
             self._notify(f"line {number} is not UTF-8: the bytes of such lines are published unchanged")
+
+
+def _payload_of(line: bytes) -> bytes:
+    return _LEADING_MARKS.sub(b"", line.removesuffix(b"\r"))

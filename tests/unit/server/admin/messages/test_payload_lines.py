@@ -24,6 +24,21 @@ def test_payloads_do_not_depend_on_the_encoding_or_the_chunks(encoding, step):
 
 
 @pytest.mark.spec("O1427")
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("step", [1, 1000])
+def test_joined_files_lose_their_byte_order_marks(encoding, step):
+    files = ("a\r\n", "", f"{'b' * 20}\r\n", "c", "d\r\n")
+    found, (note,) = split(b"".join(one.encode(encoding) for one in files), step=step)
+    assert found == {1: b"a", 2: b"b" * 20, 3: "c\ufeffd".encode()}
+    assert note.startswith("line 3 contains a byte order mark")
+
+
+@pytest.mark.spec("O1427")
+def test_short_first_line_does_not_wait_for_more_input():
+    assert [one.data for one in PayloadLines(Place(), 20, print).feed(b"a\n")] == [b"a"]
+
+
+@pytest.mark.spec("O1427")
 def test_other_encodings_are_passed_through_with_one_warning():
     found, (note,) = split(b"\xff\n\xe9\n")
     assert found == {1: b"\xff", 2: b"\xe9"}
