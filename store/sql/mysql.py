@@ -5,7 +5,7 @@ import math
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, cast
+from typing import Final, NoReturn, cast
 
 import pymysql
 from pymysql.constants import CLIENT, CR, ER, FIELD_TYPE
@@ -44,6 +44,22 @@ _SETTINGS: Final = (
     "SET SESSION group_concat_max_len = 1048576",  # fits the sizes of one chunk; MySQL's default is 1024
 )
 
+_CLEAR_TEXT_PLUGINS: Final = ("mysql_clear_password", "dialog")
+
+
+class _ClearTextRefusal:
+    """Replaces PyMySQL's authentication plugins that would give the password to any server that asks for it."""
+
+    def __init__(self, _connection: object) -> None:
+        """Accept the argument that PyMySQL passes."""
+
+    def authenticate(self, _packet: object) -> NoReturn:
+        raise pymysql.err.OperationalError(
+            CR.CR_AUTH_PLUGIN_CANNOT_LOAD,
+            "this user requires clear text authentication: to allow it, add allowCleartextPasswords=true to the data"
+            " source, together with tls=true",
+        )
+
 
 class MysqlSession:
     """One MySQL or MariaDB connection. `dialect.Session` documents the methods."""
@@ -71,6 +87,7 @@ class MysqlSession:
             conv=_CONVERSIONS,  # type: ignore[arg-type]  # the driver's annotation is too narrow
             ssl=context,
             ssl_disabled=context is None and source.tls != "preferred",  # "preferred" is the driver's default
+            auth_plugin_map={} if source.allows_clear_text else dict.fromkeys(_CLEAR_TEXT_PLUGINS, _ClearTextRefusal),
             defer_connect=True,
         )
         self._connection.connect(None if "unix_socket" in arguments else _dial(source))

@@ -32,6 +32,8 @@ class DataSource:
     """Session variables that are set on each connection, exactly as given."""
     tls: Tls = "false"
     """The TLS mode for MySQL. PostgreSQL takes its TLS settings from `arguments`."""
+    allows_clear_text: bool = False
+    """Whether MySQL gets the password as clear text if it asks for that."""
     read_timeout_s: float | None = None
     write_timeout_s: float | None = None
 
@@ -65,7 +67,6 @@ _NETWORKS: Final = ("ip", "ip4", "ip6", "udp", "udp4", "udp6", "unixgram", "unix
 _GO_MYSQL_PARAMETERS: Final = frozenset(
     [
         "allowAllFiles",
-        "allowCleartextPasswords",
         "allowFallbackToPlaintext",
         "allowNativePasswords",
         "allowOldPasswords",
@@ -119,10 +120,17 @@ def _parse_mysql(text: str) -> DataSource:
         place=f"mysql database {quote(database)} at {shown}",
         arguments=arguments,
         tls=_mysql_tls(parameters.pop("tls", "false")),
+        allows_clear_text=_mysql_bool(parameters.pop("allowCleartextPasswords", "false")),
         read_timeout_s=_seconds(parameters.pop("readTimeout", "0")),
         write_timeout_s=_seconds(parameters.pop("writeTimeout", "0")),
         variables={name: unquote_plus(value) for name, value in parameters.items() if name not in _GO_MYSQL_PARAMETERS},
     )
+
+
+def _mysql_bool(value: str) -> bool:
+    if value.lower() not in ("1", "true", "0", "false"):
+        raise SourceError(f"invalid bool value: {value}")
+    return value.lower() in ("1", "true")
 
 
 def _mysql_tls(value: str) -> Tls:
