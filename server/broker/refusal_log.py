@@ -60,6 +60,9 @@ class RefusalLog(IngestObserver):
         elif text == responses.INVALID_CLIENT_ID:
             allowed = "only alphanumeric and `-` or `_` characters allowed"
             self._log(f"[Client:{client_id}] Invalid ClientID, {allowed}", suppressed)
+        elif text == responses.LONG_ID:
+            sizes = f"its clientID has {len(client_id)} bytes, and its connID {len(request.connID)}"
+            self._log(f"[Client:{client_id[:NAME_MAX]}] Connect failed; {sizes}: {text}", suppressed)
 
     def registration(self, client_id: str, text: str) -> None:
         suppressed = self._admit("registration", text)

@@ -13,6 +13,9 @@ NAME_MAX_BYTES: Final = 255
 SUBJECT_MAX_BYTES: Final = 1024
 """The maximum length of an inbox, in bytes. Two subjects of this length fit NATS's 4096-byte control line."""
 
+ID_MAX_BYTES: Final = 1024
+"""The maximum length of a new client ID, connection ID or guid, which the server keeps in memory (B60)."""
+
 JETSTREAM_NAME_ALLOWED: Final = f"1 to {NAME_MAX_BYTES} bytes without whitespace or any of . * > / \\"
 
 _JETSTREAM_REFUSED = re.compile(r"[ \t\r\n\f\0.*>/\\\ud800-\udfff]")

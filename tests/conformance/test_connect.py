@@ -311,12 +311,27 @@ async def test_replaced_client_can_close_the_subscriptions_of_its_replacement(
 
 @pytest.mark.spec("B60")
 @pytest.mark.asyncio
-@pytest.mark.parametrize("client_id", ["a", "A-Z_09", "-", "_", "0", "x" * 5000])
+@pytest.mark.parametrize("client_id", ["a", "A-Z_09", "-", "_", "0", "x" * 1024])
 async def test_valid_client_ids_are_accepted(clients: Clients, client_id: str) -> None:
     nats = await clients.nats()
     assert (await ask_connect(nats, connect_request(nats, client_id))).error == ""
     request = pb.CloseRequest(clientID=client_id)
     await nats.request("_STAN.close.test-cluster", request.SerializeToString())
+
+
+@pytest.mark.spec("B60")
+@pytest.mark.asyncio
+async def test_ids_above_1024_bytes_are_refused(clients: Clients) -> None:
+    too_long = "stan: clientID, connID or guid is too long, the maximum is 1024 bytes"
+    nats = await clients.nats()
+    assert (await ask_connect(nats, connect_request(nats, "x" * 1025))).error == too_long
+    request = connect_request(nats, new_name("client"), connID=b"c" * 1025)
+    assert (await ask_connect(nats, request)).error == too_long
+
+    client, channel = await clients.connect(), new_name("channel")
+    for guid, error in (("é" * 512, ""), ("é" * 513, too_long)):
+        message = client.publish_message(channel, b"data", guid=guid)
+        assert await client.publish_raw(channel, message.SerializeToString()) == pb.PubAck(guid=guid, error=error)
 
 
 @pytest.mark.spec("B60")

@@ -133,14 +133,11 @@ class Clients:
             self._refuse_connect(reply, responses.INVALID_CONNECT, ConnectRequest())
             return
 
-        client_id = request.clientID
-        if not names.is_inbox(request.heartbeatInbox) or reserved.refuses(request.heartbeatInbox):
-            self._refuse_connect(reply, responses.INVALID_CONNECT, request)
-            return
-        if not names.is_client_id(client_id):
-            self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)
+        if error := _connect_error(request):
+            self._refuse_connect(reply, error, request)
             return
 
+        client_id = request.clientID
         is_replayed = message.sid == NO_SID
         if self.early_requests is not None and not is_replayed:
             self.arrivals.note_connect(_digest(request))
@@ -531,6 +528,17 @@ class Clients:
 
     def _answer_close(self, reply: bytes, text: str) -> None:
         self.output.send(reply, CloseResponse(error=text).SerializeToString())
+
+
+def _connect_error(request: ConnectRequest) -> str:
+    """Return the error for the first invalid field of a connect request, or ""."""
+    if not names.is_inbox(request.heartbeatInbox) or reserved.refuses(request.heartbeatInbox):
+        return responses.INVALID_CONNECT
+    if not names.is_client_id(request.clientID):
+        return responses.INVALID_CLIENT_ID
+    if max(len(request.clientID), len(request.connID)) > names.ID_MAX_BYTES:
+        return responses.LONG_ID
+    return ""
 
 
 def _digest(request: ConnectRequest) -> bytes:

@@ -34,12 +34,12 @@ def test_publish_with_an_invalid_guid_channel_subject_or_client_is_refused(leade
 @pytest.mark.parametrize(("excess", "is_answered"), [(-1, True), (0, True), (1, False)])
 def test_reply_to_a_huge_guid_stays_within_the_max_payload(leader, excess, is_answered):
     """A larger reply would make NATS close the server's connection, which affects all clients."""
-    overhead = pb.PubAck(guid="g" * MAX_PAYLOAD, error=responses.INVALID_PUBLISH).ByteSize() - MAX_PAYLOAD
+    overhead = pb.PubAck(guid="g" * MAX_PAYLOAD, error=responses.LONG_ID).ByteSize() - MAX_PAYLOAD
     message = pb.PubMsg(clientID="nobody", guid="g" * (MAX_PAYLOAD - overhead + excess), subject="foo")
     assert message.ByteSize() <= MAX_PAYLOAD
     leader.feed(leader.message(f"_STAN.pub.{CLUSTER_ID}.foo", message, "acks"))
     replies = [(ack.ByteSize(), ack.guid == message.guid, ack.error) for ack in leader.pub_acks()]
-    assert replies == ([(MAX_PAYLOAD + excess, True, responses.INVALID_PUBLISH)] if is_answered else [])
+    assert replies == ([(MAX_PAYLOAD + excess, True, responses.LONG_ID)] if is_answered else [])
 
 
 @pytest.mark.spec("O220")
