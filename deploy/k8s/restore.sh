@@ -8,13 +8,15 @@
 #
 #     --yes          Do not ask. This is required without a terminal.
 #     --allow-empty  Accept a backup without messages.
+#     --allow-incomplete
+#                    Accept a backup that `stan-admin backup` has marked as possibly incomplete.
 #     --claim=NAME   The claim with the backups. The default is the CronJob's, or else stan-backups.
 #     --image=IMAGE  The image with stan-admin. The default is the CronJob's, or else the servers'.
 #     --cancel       Put back the replicas and the CronJob's state after an interrupted restore. This deletes no data,
 #                    and is refused if the restore has deleted any.
 #
-# The script first verifies the backup, and stops at a damaged file, a wrong key, an empty backup, or that of another
-# cluster. Once you have confirmed, it suspends the CronJob, deletes the Jobs that mount the servers' claims, and
+# The script first verifies the backup, and stops at a damaged file, a wrong key, an empty or possibly incomplete backup, or
+# that of another cluster. Once you have confirmed, it suspends the CronJob, deletes the Jobs that mount the servers' claims, and
 # replaces the claims with new ones of the same size and class. A claim in the chart's
 # store.volume.persistentVolumeClaim stays, and only its store and Raft log are deleted.
 # The backup is restored into the first server's claim. The other servers start empty, and copy its data.
@@ -43,7 +45,8 @@ pod_spec=.spec.template.spec
 server="$pod_spec.containers[?(@.name==\"stan\")]"
 
 usage() {
-    echo "usage: $0 [--yes] [--allow-empty] [--claim=BACKUP_CLAIM] [--image=IMAGE] NAMESPACE STATEFULSET [FILE]" >&2
+    echo "usage: $0 [--yes] [--allow-empty] [--allow-incomplete] [--claim=BACKUP_CLAIM] [--image=IMAGE]" \
+        "NAMESPACE STATEFULSET [FILE]" >&2
     echo "       $0 --cancel NAMESPACE STATEFULSET" >&2
     echo "Without FILE, this lists the backups." >&2
     exit 2
@@ -292,8 +295,15 @@ verify() {
     echo "Verifying $file"
     options=", --fail-if-empty"
     [ -z "$allows_empty" ] || options=""
-    require_job "[stan-admin, verify, './$file'$options]" \
-        "$file was not accepted, so nothing was changed. An intact backup without messages needs --allow-empty."
+    run_job "[stan-admin, verify, './$file'$options]"
+    [ -z "$log" ] || printf '%s\n' "$log"
+    case "$outcome $log" in
+    Complete*) ;;
+    *"is intact, but may be incomplete"*)
+        [ -n "$allows_incomplete" ] || fail "$file may be incomplete, so nothing was changed. It needs --allow-incomplete."
+        ;;
+    *) fail "$file was not accepted, so nothing was changed. An intact backup without messages needs --allow-empty." ;;
+    esac
 
     # The servers would refuse another cluster's data only after their own is gone.
     cluster_id=$(setting 'id|cid|cluster_id')
@@ -551,12 +561,14 @@ explain_exit() {
     trap 'exit 1' HUP INT TERM
 }
 
-is_cancelling="" is_confirmed="" allows_empty="" backup_claim="" image="" poll_s=${RESTORE_POLL_S:-2}
+is_cancelling="" is_confirmed="" allows_empty="" allows_incomplete=""
+backup_claim="" image="" poll_s=${RESTORE_POLL_S:-2}
 while :; do
     case "${1-}" in
     --yes) is_confirmed=yes ;;
     --cancel) is_cancelling=yes ;;
     --allow-empty) allows_empty=yes ;;
+    --allow-incomplete) allows_incomplete=yes ;;
     --claim=*) backup_claim=${1#*=} ;;
     --image=*) image=${1#*=} ;;
     -*) usage ;;

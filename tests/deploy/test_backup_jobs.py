@@ -110,7 +110,7 @@ def test_last_backup_of_an_earlier_store_is_kept_and_named(backups):
     files = add_daily(backups, "lost", "lost", "current", "current", "current")
     done = back_up(backups, keep=2)
     assert done.returncode == 0, done.stderr
-    assert sorted(backups.iterdir())[:-1] == [files[1], files[4]]
+    assert sorted(backups.iterdir())[:-1] == [*files[:2], files[4]]
     assert [line.split()[0] for line in done.stdout.splitlines() if EARLIER in line] == [files[1].name]
 
 

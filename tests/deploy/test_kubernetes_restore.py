@@ -243,6 +243,19 @@ def test_empty_backup_is_restored_only_on_request(scene, tmp_path):
     assert with_old_data(scene) == set()
 
 
+@pytest.mark.spec("O1195")
+@pytest.mark.full
+def test_possibly_incomplete_backup_is_restored_only_on_request(scene, tmp_path):
+    restore(scene.backups / FILE, tmp_path / "stopped")
+    (tmp_path / "job").mkdir()
+    assert in_process("backup", f"--dir={tmp_path}/stopped", f"--into={tmp_path}/job").status == 1
+    next((tmp_path / "job").iterdir()).replace(scene.backups / FILE)
+    install(scene)
+    assert_refuses(scene, UNATTENDED, "It needs --allow-incomplete")
+    scene.restore(UNATTENDED.replace("--yes", "--yes --allow-incomplete"))
+    assert_restored(scene)
+
+
 @pytest.mark.full
 def test_file_that_is_pruned_after_it_was_verified_leaves_the_data(scene):
     install(scene)

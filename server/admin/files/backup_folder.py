@@ -12,14 +12,13 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from server.admin.terminal.columns import Column, Columns
-from server.admin.terminal.output import AsJson, fail, show, warn
-from server.config.units import quote
+from server.admin.terminal.output import AsJson, counted, fail, show, warn
+from server.config.units import friendly_bytes, quote
 from server.storage.backup.folder import (
     BackupFile,
     describe,
     list_backups,
     may_continue,
-    other_member,
     precedes,
     prefix_of,
     series_name,
@@ -54,7 +53,7 @@ _NOTES: Final = {
     Verdict.NEWEST: "kept",
     Verdict.EARLIER_STORE: f"kept until you delete it: {_MARKS[Verdict.EARLIER_STORE]}",
     Verdict.OUT_OF_ORDER: f"kept: {_MARKS[Verdict.OUT_OF_ORDER]}",
-    Verdict.OTHER_STORE: "kept until the current store has enough newer backups",
+    Verdict.OTHER_STORE: "kept until you delete it: another store",
     Verdict.OTHER_CLUSTER: "kept: another cluster ID",
     Verdict.DOUBTFUL: "kept",
     Verdict.UNREADABLE: "kept",
@@ -83,8 +82,14 @@ def backups(
 
 
 def check_last_match(paths: Sequence[str]) -> None:
-    """Exit with an error if a backup among `paths` may have data which the last one lacks (O1184)."""
+    """Exit with an error if the last backup among `paths` may be incomplete, or lack data of another one (O1184)."""
     files = [dataclasses.replace(describe(Path(path)), name=path) for path in paths]
+    if files and files[-1].doubts:
+        fail(
+            f"the last match, {paths[-1]}, {_defect(files[-1])}. List the files with `stan-admin backups`, and pass the"
+            " name of this one or of an earlier one instead of the pattern"
+        )
+
     files = [file for file in files if not precedes(file, files[-1])]
     if skipped := [f"{name} is {mark}" for name, mark in _marks(files).items()]:
         fail(
@@ -157,9 +162,8 @@ class Series:
         self._remove([file for file in files if self._verdicts[file.name] is Verdict.SURPLUS])
         self._kept = [file for file in files if file not in self._removed]
 
-        if others := sorted({quote(str(file.node_id)) for file in self._removed if other_member(file, new)}):
-            names = ", ".join(others)
-            warn(f"warning: --keep has removed backups of node {names}: give each server its own --prefix")
+        if self._keep is not None and (others := _other_stores(self._kept, new)):
+            warn(f"note: --keep leaves the backups of other stores until you delete them: {others}")
         return dataclasses.replace(made, path=str(self.new))
 
     def _add(self, write: Callable[[Path], VerifiedContents]) -> tuple[VerifiedContents, BackupFile]:
@@ -232,6 +236,18 @@ class Series:
                 self.errors[file.name] = _reason(error)
             else:
                 self._removed.append(file)
+
+
+def _other_stores(files: Sequence[BackupFile], new: BackupFile) -> str:
+    """Describe how much room the backups of each store other than that of `new` take, or return ""."""
+    sizes: dict[str, list[int]] = {}
+    for file in files:
+        if file.store not in (None, new.store):
+            sizes.setdefault(file.store or "", []).append(file.bytes or 0)
+    return "; ".join(
+        f"store {store[:STORE_DIGITS]} has {counted(len(each), 'file')} of {friendly_bytes(sum(each))}"
+        for store, each in sizes.items()
+    )
 
 
 def _table(files: Sequence[BackupFile], notes: dict[str, str]) -> RenderableType:

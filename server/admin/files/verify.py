@@ -37,7 +37,10 @@ def verify(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents."""
+    """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents.
+
+    The command also exits with status 1 if the data is intact, but may be incomplete.
+    """
     if lists and as_json:
         fail("--list cannot be used with --json: run `stan-admin backups --json` instead", USAGE_STATUS)
     if lists:
@@ -48,11 +51,14 @@ def verify(
     show_notes("warning", report.warnings)
     if (report.journal_last_index or 0) > report.index:
         typer.echo(UNCOUNTED_TEXT.format(report), err=True)
-    is_directory = report.created is None
-    if is_directory and report.doubts:
-        fail(f'"{path}" is intact, but may lack acknowledged messages, because {"; ".join(report.doubts.values())}')
+
+    name = "the backup" if path == STANDARD_STREAM else f'"{path}"'
     if fail_if_empty and not report.messages:
-        name = "the backup" if path == STANDARD_STREAM else f'"{path}"'
         fail(f"{name} is intact, but has no messages: a server that has lost its data starts empty")
+    if report.doubts and report.created is None:
+        fail(f"{name} is intact, but may lack acknowledged messages, because {'; '.join(report.doubts.values())}")
+    if report.doubts:
+        # deploy/k8s/restore.sh looks for "is intact, but may be incomplete".
+        fail(f"{name} is intact, but may be incomplete: prefer another backup, or restore this one by its name")
     if lists:
         typer.echo(clean(f"Verified {path}"))

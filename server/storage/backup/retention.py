@@ -4,9 +4,8 @@ The *current store* is that of the new backup. A backup is *doubtful* if its com
 incomplete, and otherwise *good*. The promises are:
 
 - A doubtful backup causes no removal, and never takes the place of a good one.
-- The files of another cluster ID stay, and so do those that cannot be read.
-- Another store may be that of another server, or the only one with data that was lost. Its backups stay until the
-  current store has `keep` good ones that are newer than all of them. Its last backup stays for ever.
+- The files of another store or cluster ID stay, and so do those that cannot be read. Another store may be that of
+  another server, or the only one with data that was lost.
 - Names depend on a clock, so a store's backup with the highest log index counts as its last one too.
 """
 
@@ -23,8 +22,8 @@ class Verdict(StrEnum):
     DOUBTFUL = "doubtful"
     """It may be incomplete, so it does not count, but it is recent or the last of the current store."""
     EARLIER_STORE = "earlier_store"
+    """It is the last backup of another store."""
     OTHER_STORE = "other_store"
-    """It is of another store, and the current one has too few newer backups."""
     OTHER_CLUSTER = "other_cluster"
     OUT_OF_ORDER = "out_of_order"
     """It is the last of its store by only one of name and index, after a wrong clock or a return to a snapshot."""
@@ -68,10 +67,7 @@ def room_for(new: BackupFile, files: Sequence[BackupFile], keep: int | None, mis
 
 
 def last_backups(files: Sequence[BackupFile]) -> dict[str, Verdict]:
-    """Return the verdict on the last backup of each store, by name. The newest file comes last in `files`.
-
-    For the stores other than the newest file's, these are the files that `--keep` never removes.
-    """
+    """Return the verdict on the last backup of each store, by name. The newest file comes last in `files`."""
     backups = [file for file in files if file.store is not None]
     if not backups:
         return {}
@@ -110,9 +106,7 @@ def _judge(files: Sequence[BackupFile], new: BackupFile, keep: int | None) -> di
         if store == new.store:
             verdicts |= _judge_current(backups, keep)
         else:
-            later = files[files.index(backups[-1]) + 1 :]
-            successors = [file for file in later if _is_same_store(file, new) and not file.doubts]
-            verdicts |= _judge_other(backups, successors, keep)
+            verdicts |= dict.fromkeys((file.name for file in backups), Verdict.OTHER_STORE) | _last_of_other(backups)
     return verdicts
 
 
@@ -133,16 +127,6 @@ def _judge_current(backups: Sequence[BackupFile], keep: int) -> dict[str, Verdic
         if file.doubts and (file.name in recent or verdicts[file.name] is Verdict.OUT_OF_ORDER):
             verdicts[file.name] = Verdict.DOUBTFUL
     return verdicts
-
-
-def _judge_other(backups: Sequence[BackupFile], successors: Sequence[BackupFile], keep: int) -> dict[str, Verdict]:
-    """Judge the `backups` of another store. `successors` are the good backups of the current one that follow them."""
-    verdicts = dict.fromkeys((file.name for file in backups), Verdict.OTHER_STORE)
-    if len(successors) - len(_duplicates(successors)) >= keep:
-        verdicts = dict.fromkeys(verdicts, Verdict.SURPLUS)
-    elif len(successors) >= keep:  # copies of an idle store, which may be empty, replace only other copies
-        verdicts |= dict.fromkeys(_duplicates(backups), Verdict.SURPLUS)
-    return verdicts | _last_of_other(backups)
 
 
 def _last_of_other(backups: Sequence[BackupFile]) -> dict[str, Verdict]:

@@ -45,13 +45,13 @@ def words_of(files, line):
         ("a1 a2 a3 a3", 2, "a2 a3"),
         ("a1 a1 a2 a2 a2", 3, "a1 a2 a2"),
         ("a1 a2 a2", 1, "a2"),
-        ("a4 a5 a1 b1 b2", 2, "a5 a1 b1 b2"),  # the clock was ahead for a1
         ("a8 a9 a2 a3 a4", 2, "a9 a3 a4"),  # the volume has returned to a snapshot
         ("a7 a3 a4 a8", 2, "a4 a8"),
         # Other stores and clusters.
         ("a1 a2 b1", 2, "a1 a2 b1"),
-        ("a1 a2 b1 b2", 2, "a2 b1 b2"),
-        ("a1 a2 a2 b1 b1 b1", 2, "a1 a2 b1 b1"),
+        ("a1 a2 b1 b2", 2, "a1 a2 b1 b2"),
+        ("a1 a2 a2 b1 b1 b1", 2, "a1 a2 a2 b1 b1"),
+        ("a1 a2 a3 b1 b2 b3 b4", 3, "a1 a2 a3 b2 b3 b4"),  # a frequent job beside a rare one
         ("a1 b1 a2 b2 a3 b3", 2, "a1 a2 b2 a3 b3"),
         ("x1 x2 x2 a1 a2 a3", 1, "x1 x2 x2 a3"),
         # Doubtful backups.
@@ -60,7 +60,7 @@ def words_of(files, line):
         ("a2 a5? a6 a7", 2, "a6 a7"),
         ("a1 a2 a3 a3? a3", 3, "a1 a2 a3? a3"),
         ("a1 a2 b1? b2? b3", 2, "a1 a2 b2? b3"),
-        ("a1 a2 a3? a4? b1", 1, "a2 a4? b1"),
+        ("a1 a2 a3? a4? b1", 1, "a1 a2 a3? a4? b1"),
     ],
 )
 @pytest.mark.spec("O1183")
@@ -84,6 +84,7 @@ def test_backup_with_losses_is_not_a_duplicate_of_the_last_good_one(size, kept):
         ("a1 a2 a3 a4?", 1, ""),
         ("a1 a2 a3 b1", 1, ""),
         ("x1 x2 x3 a1 a2 a3", 1, ""),
+        ("b1 b2 b3 a1 a2 a3", 1, ""),
         ("a1 a2 a3? a4? a5? a6", 1, "a3?"),
         ("a1 a2 a3? a4? a5? a6", 2, "a3? a4?"),
         ("a1 a2 a3? a4", 1, "a3?"),  # one night without a leader must not block the job for ever
@@ -104,19 +105,12 @@ def good_of(files, store):
 def assert_promises(before, after, new, keep):
     removed = [file for file in before if file not in after]
     assert not (removed and new.doubts)
-    assert all(file.cluster_id == new.cluster_id for file in removed)
+    assert all((file.cluster_id, file.store) == (new.cluster_id, new.store) for file in removed)
 
     # Neither other stores, nor doubtful backups, nor duplicates take the place of the current store's good backups.
     good, kept = good_of(before, new.store), good_of(after, new.store)
     assert len(kept) >= min(keep, len(good))
     assert len({file.index for file in kept}) >= min(keep, len({file.index for file in good}))
-
-    for store in {file.store for file in removed} - {new.store}:
-        own = [file for file in before if file.store == store]
-        assert len([file for file in good if int(file.name) > int(own[-1].name)]) >= keep
-        for candidates in filter(None, (own, good_of(own, store))):
-            assert candidates[-1] in after
-            assert max(reversed(candidates), key=lambda file: file.index) in after
 
 
 @pytest.mark.parametrize("keep", [1, 2, 5])
@@ -143,7 +137,6 @@ def test_promises_hold_for_any_history_and_the_series_shrinks_again(keep):
         for night in range(40, 40 + keep):
             files = after_run([*files, backup(night, f"a{night}")], keep)
         assert [file.index for file in files if file.store == "a"] == list(range(40, 40 + keep))
-        assert len([file for file in files if file.store == "b"]) <= 4  # the last by name and index, good or not
 
 
 @pytest.mark.spec("O1221")
