@@ -32,6 +32,7 @@ TOKEN: Final = "administrator"
 ENTRY: Final = "all"
 """Name of the only entry in each list of a kubeconfig."""
 
+BUILD_TIMEOUT_S: Final = 600.0
 VOLUMES: Final = 32
 """The number of 10 GiB volumes on each machine. Volumes are not reused."""
 
@@ -168,7 +169,7 @@ class Kubernetes:
         run("tar", "-xf", archive, "-C", str(source))
         Path(archive).unlink()
 
-        # With the arguments of run.sh, the layer of the dependencies is in the cache.
+        # With the arguments of run.sh, the layer of the dependencies is cached, unless the release has other locks.
         arguments = (
             f"BASE_IMAGE={os.environ['BASE_IMAGE']}",
             f"BUILD_IMAGE=localhost/python:{Path(os.environ['BUILDER']).stem}",
@@ -177,7 +178,8 @@ class Kubernetes:
         )
         offline = ("--pull=never", "--network=none", f"--volume={os.environ['WHEELS']}:/wheels:ro")
         options = (*offline, *(f"--build-arg={argument}" for argument in arguments))
-        podman("build", "--quiet", "--format=docker", *options, "--target=minimal", f"--tag={image}", str(source))
+        build = ("podman", "build", "--quiet", "--format=docker", *options, "--target=minimal", f"--tag={image}")
+        run(*build, str(source), timeout_s=BUILD_TIMEOUT_S)
         podman("save", "--output", archive, image)
         for machine in self.network.places:
             self._containerd(machine, "images", "import", archive)

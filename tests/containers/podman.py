@@ -22,7 +22,7 @@ POLL_S: Final = 0.2
 _pause: Final = threading.Event()
 
 
-def run(*words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+def run(*words: str, check: bool = True, timeout_s: float = TIMEOUT_S) -> subprocess.CompletedProcess[str]:
     """Run one command from the checkout. Its output becomes the failure message."""
     done = subprocess.run(
         words,
@@ -31,7 +31,7 @@ def run(*words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         capture_output=True,
         text=True,
         check=False,
-        timeout=TIMEOUT_S,
+        timeout=timeout_s,
     )
     assert not check or done.returncode == 0, f"{' '.join(words)}: {done.returncode}\n{done.stdout}{done.stderr}"
     return done
