@@ -30,7 +30,7 @@ from .address import Address, candidates, discovered, parse
 from .dial import NO_SERVERS, DialError, DialResult, Security, dial
 from .lines import frame, pub_head, sub_line
 from .optional_subjects import OptionalSubjects
-from .queue_groups import QueueGroups
+from .queue_groups import QueueGroups, version_of
 from .refusals import Refusals
 from .subscriptions import NatsSubscriptions
 from .wire import InputReceiver, Wire
@@ -153,6 +153,8 @@ class NatsConnection:
         self._writing_paused = False
         self._reading_paused = False
         self._max_payload = DEFAULT_MAX_PAYLOAD
+        self.version: tuple[int, ...] = ()
+        """The version of the NATS server, or () before the first connection."""
         self._reconnect_task: asyncio.Task[None] | None = None
         self._next_attempt_s = 0.0
         """The event loop's time before which no reconnect is attempted, even if the last one succeeded."""
@@ -472,6 +474,7 @@ class NatsConnection:
         wire.has_received = False
 
     def _apply_info(self, info: Mapping[str, Any]) -> None:
+        self.version = version_of(info)
         max_payload = info.get("max_payload")
         if isinstance(max_payload, int) and max_payload > 0:
             self._max_payload = max_payload

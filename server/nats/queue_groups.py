@@ -40,7 +40,7 @@ class QueueGroups:
 
     def connected(self, info: Mapping[str, Any], *, url_count: int, is_embedded: bool) -> None:
         """Decide from a NATS server's INFO whether queue groups are needed. Call this before subscribing there."""
-        version = tuple(map(int, re.findall(r"\d{1,9}", str(info.get("version")))[:3]))
+        version = version_of(info)
         # A leaf node that is not in a cluster reports its own name as that of its cluster.
         is_clustered = info.get("connect_urls") or info.get("cluster") not in (None, info.get("server_name"))
         if self.mode == "auto" and not is_embedded and (url_count > 1 or is_clustered or version < CLUSTER_NAME_SINCE):
@@ -53,3 +53,8 @@ class QueueGroups:
                 'or set nats_queue_groups: "never"',
                 info["version"],
             )
+
+
+def version_of(info: Mapping[str, Any]) -> tuple[int, ...]:
+    """Return the version numbers in a NATS server's INFO."""
+    return tuple(map(int, re.findall(r"\d{1,9}", str(info.get("version")))[:3]))

@@ -3,76 +3,66 @@
 import asyncio
 import json
 from collections.abc import Callable
-from contextlib import closing
 from dataclasses import dataclass
-from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote as quote_path
-from urllib.parse import urlencode
 
 from server.config.units import quote
 from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
-from server.nats.embedded.command import LOOPBACK
-from server.nats.link import new_inbox
+from server.nats.lines import hpub_head
+from server.nats.link import Link, new_inbox
 
-LISTED_MAX: Final = 1_000_000
-"""The page size for `/subsz`. One page must suffice, because the order of subscriptions differs between requests."""
+TRACES_SINCE: Final = (2, 11)
+"""The first version of NATS that traces messages. An older one would deliver a trace-only message."""
+
+_CLIENT: Final = 0
+"""The `kind` of an application's connection in a trace. Routes, leaf nodes and streams have others."""
 
 
 @dataclass(frozen=True, slots=True)
 class Embedded:
-    """The embedded NATS server, if it has the mirrors' streams. A reload or its restart can change both results."""
+    """The embedded NATS server, if it has the mirrors' streams."""
 
     directory: Callable[[], Path | None]
-    """Returns JetStream's `store_dir`, or None if the streams are removed when the server exits."""
-    monitoring_port: Callable[[], int]
-    """Returns the monitoring port on loopback, or 0 while the NATS server is not running."""
-    base_path: str
+    """Returns JetStream's current `store_dir`, or None if the streams are removed when the server exits."""
 
     async def require_unused(self, jetstream: JetStream, subject: str) -> None:
         """Raise JetStreamError if a client of this NATS server subscribes to exactly `subject` (O1303).
 
         A stream on that subject would store the messages of core NATS applications, and reply to their requests.
         """
-        accounts = await self._subscribing_accounts(subject)
-        if not accounts:
+        if jetstream.link.connection.version < TRACES_SINCE:
             return
-
-        # Only the mirror's own account matters. A subscription of ours reveals its name.
-        inbox = new_inbox()
-        sid = jetstream.link.listen_to_reads(inbox, lambda _received: None)
         try:
-            # The reply also proves that NATS has processed the subscription.
-            if (await jetstream.request("STREAM.NAMES", subject=subject))["streams"]:
-                return  # the subscriber may be that stream, which JetStream reports as an overlap
-            own = await self._subscribing_accounts(inbox)
-        finally:
-            jetstream.link.unsubscribe(sid)
+            subscriptions = await _receiving_subscriptions(jetstream.link, subject)
+        except TimeoutError:
+            raise JetStreamError(
+                f"cannot check whether core NATS clients subscribe to {quote(subject)}, because NATS does not answer a"
+                " trace: let this server publish to that subject and to _INBOX.>, or set jetstream.prefix"
+            ) from None
 
-        if not own or own & accounts:
+        if subject in subscriptions:
             raise JetStreamError(
                 f"a core NATS client subscribes to {quote(subject)}, and a stream on that subject would capture its"
                 ' messages and requests: set jetstream.prefix, for example to "js.", or to "" to share the subject'
             )
 
-    async def _subscribing_accounts(self, subject: str) -> set[str]:
-        query = urlencode({"subs": 1, "test": subject, "limit": LISTED_MAX})
-        target = f"{quote_path(self.base_path)}/subsz?{query}"
-        try:
-            listing = json.loads(await asyncio.to_thread(_get, self.monitoring_port(), target))
-        except (OSError, HTTPException, ValueError) as error:
-            raise JetStreamError(
-                f"cannot check whether core NATS clients subscribe to {quote(subject)} ({error}): "
-                "setting jetstream.prefix skips this check"
-            ) from error
-        # `test` also selects the subscriptions whose wildcards match.
-        return {one.get("account", "") for one in listing.get("subscriptions_list", ()) if one["subject"] == subject}
 
+async def _receiving_subscriptions(link: Link, subject: str) -> set[str]:
+    """Return the subjects of the subscriptions on the link's NATS server that would get a message to `subject`.
 
-def _get(port: int, target: str) -> bytes:
-    if not port:
-        raise ConnectionError("the NATS server is not running")
-    with closing(HTTPConnection(LOOPBACK, port, timeout=REQUEST_TIMEOUT_S)) as connection:
-        connection.request("GET", target)
-        return connection.getresponse().read()
+    NATS reports the path of a trace-only message, but does not deliver it. Raises TimeoutError.
+    """
+    reports = asyncio.Queue[bytes]()
+    inbox = new_inbox()
+    header = f"NATS/1.0\r\nNats-Trace-Dest: {inbox}\r\nNats-Trace-Only: true\r\n\r\n".encode()
+    sid = link.listen(inbox, lambda report, _reply: reports.put_nowait(report))
+    try:
+        link.write((b"%b%d %d\r\n%b\r\n" % (hpub_head(subject), len(header), len(header), header),))
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            while True:
+                ingress, *events = json.loads(await reports.get())["events"]
+                if ingress["kind"] == _CLIENT:  # the other reports are those of further NATS servers
+                    return {event["sub"] for event in events if "sub" in event and "acc" not in event}
+    finally:
+        link.unsubscribe(sid)

@@ -7,9 +7,9 @@ whole, to add the `usage` of this process.
 
 import asyncio
 import os
-import socket
 from collections.abc import Mapping
 from contextlib import ExitStack, closing
+from ssl import SSLContext, SSLError
 from typing import Final, Protocol
 
 from httptools import HttpParserError
@@ -41,6 +41,10 @@ class Child(Protocol):
     def http_port(self) -> int:
         """The current monitoring port of the NATS server, or 0 if it is not running."""
 
+    @property
+    def http_tls(self) -> SSLContext | None:
+        """The context for that port if it requires TLS."""
+
 
 class ChildProxy:
     """Forwards requests to the monitoring port of the embedded NATS server."""
@@ -68,16 +72,14 @@ class ChildProxy:
 
     async def _forward(self, exchange: HttpExchange, port: int, target: str, usage: Mapping[str, float]) -> None:
         """Use a new connection per request: the child may restart in between, and loopback connections are cheap."""
-        loop = asyncio.get_running_loop()
         request = f"{exchange.request.method} {target} HTTP/1.1\r\nHost: {LOOPBACK}:{port}\r\nConnection: close\r\n\r\n"
         with ExitStack() as stack:
             async with asyncio.timeout(self._limits.child_connect_s):
                 await self._slots.acquire()
                 stack.callback(self._slots.release)
-                upstream = stack.enter_context(socket.socket())
-                upstream.setblocking(False)
-                await loop.sock_connect(upstream, (LOOPBACK, port))
-                await loop.sock_sendall(upstream, request.encode())
+                upstream, writer = await asyncio.open_connection(LOOPBACK, port, ssl=self._child.http_tls)
+                stack.callback(writer.transport.abort)
+                writer.write(request.encode())
             response = stack.enter_context(closing(ResponseParser(self._limits)))
             body = b""
             while not response.status:
@@ -95,15 +97,17 @@ class ChildProxy:
                 await exchange.write(response.feed(await self._receive(upstream)))
             await exchange.finish()
 
-    async def _receive(self, upstream: socket.socket) -> bytes:
-        await asyncio.sleep(0)  # sock_recv does not yield while data is available
+    async def _receive(self, upstream: asyncio.StreamReader) -> bytes:
+        await asyncio.sleep(0)  # `read` does not yield while data is available
         async with asyncio.timeout(self._limits.child_read_s):
-            return await asyncio.get_running_loop().sock_recv(upstream, CHUNK_BYTES)
+            return await upstream.read(CHUNK_BYTES)
 
 
 def _reason(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "timeout"
+    if isinstance(error, SSLError):
+        return "TLS handshake failed"
     if isinstance(error, OSError) and error.errno:
         return os.strerror(error.errno).lower()
     return "invalid HTTP response"

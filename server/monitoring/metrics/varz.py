@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import Mapping
+from ssl import SSLContext
 from typing import Final
 from urllib.parse import quote
 
@@ -55,20 +56,22 @@ def add_usage(body: bytes, usage: Mapping[str, float]) -> bytes:
     return body
 
 
-async def fetch_varz(host: str, port: int, base_path: str = "", **usage: float) -> Mapping[str, object] | None:
+async def fetch_varz(
+    host: str, port: int, base_path: str = "", tls: SSLContext | None = None, **usage: float
+) -> Mapping[str, object] | None:
     """Return the parsed `/varz`, or None if `port` is 0 (NATS is down), the request fails or the reply is too large."""
     if not port:
         return None
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            return _document(add_usage(await _fetch(host, port, f"{quote(base_path)}/varz"), usage))
+            return _document(add_usage(await _fetch(host, port, f"{quote(base_path)}/varz", tls), usage))
     except OSError:
         return None
 
 
-async def _fetch(host: str, port: int, path: str) -> bytes:
+async def _fetch(host: str, port: int, path: str, tls: SSLContext | None) -> bytes:
     """Return the raw HTTP response, truncated to `RESPONSE_MAX_BYTES + 1` so that an oversized one can be detected."""
-    reader, writer = await asyncio.open_connection(host, port)
+    reader, writer = await asyncio.open_connection(host, port, ssl=tls)
     try:
         # With HTTP/1.0 the response is not chunked, and the server closes the connection after it.
         writer.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())

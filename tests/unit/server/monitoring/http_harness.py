@@ -64,6 +64,7 @@ class Child:
     """An embedded NATS server whose monitoring port the test chooses."""
 
     port: Callable[[], int]
+    http_tls = None
 
     @property
     def http_port(self) -> int:

@@ -40,13 +40,13 @@ SYNCED = None if sys.platform == "win32" else DIRECTORY
 def test_only_a_standalone_embedded_file_stream_is_fsynced(
     settings: dict[str, Any], config: dict[str, Any], policy: SyncPolicy
 ) -> None:
-    embedded = Embedded(lambda: DIRECTORY, lambda: 0, "")
+    embedded = Embedded(lambda: DIRECTORY)
     assert SyncPolicy.of(Options(nats_settings=settings), embedded).for_stream(config) == policy
 
 
 def test_external_streams_get_the_default_interval_and_temporary_ones_none() -> None:
     assert SyncPolicy.of(Options(), None) == SyncPolicy(None, DEFAULT_INTERVAL_NS)
-    assert SyncPolicy.of(Options(), Embedded(lambda: None, lambda: 0, "")) == SyncPolicy(None, 0)
+    assert SyncPolicy.of(Options(), Embedded(lambda: None)) == SyncPolicy(None, 0)
 
 
 def test_message_is_recent_until_jetstream_shows_it_again_after_the_interval() -> None:
