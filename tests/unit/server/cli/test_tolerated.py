@@ -114,5 +114,7 @@ def test_unknown_keys_in_nats_sections_are_ignored() -> None:
 def test_jetstream_options_override_the_file() -> None:
     file = "jetstream { store_dir: a, domain: d }"
     assert evaluated("-sd b", file).options.nats_settings == {"jetstream": {"domain": "d"}, "store_dir": "b"}
-    (warning,) = evaluated("-js", file).warnings
-    assert warning.startswith("Option --jetstream replaces")
+    for enabled in ("", ", enabled: false"):
+        evaluation = evaluated("-js", file.replace(" }", f"{enabled} }}"))
+        assert evaluation.options.nats_settings == {"jetstream": {"store_dir": "a", "domain": "d"}}
+        assert not evaluation.warnings
