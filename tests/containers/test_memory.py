@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from threading import Event
 
 import pytest
@@ -65,11 +65,13 @@ def completed(mode: str, **options: object) -> int:
 
 @pytest.mark.spec("O880", "O881")
 @on_all_targets
-def test_container_limited_to_64_mib_handles_2000_messages_of_1_kb_per_second(image: str) -> None:
-    with limited(64, image=image) as server:
-        assert "Memory limit: 64 MiB" in server.wait_log(READY)
+@pytest.mark.parametrize(("mib", "is_checked"), [(64, False), (72, True)])
+def test_smallest_container_handles_2000_messages_of_1_kb_per_second(image: str, mib: int, is_checked: bool) -> None:
+    """The limits are the manual's minimum, without and with the room that it gives for the health check."""
+    with limited(mib, image=image) as server:
+        assert f"Memory limit: {mib} MiB" in server.wait_log(READY)
         traffic = LoadProgram("traffic", prefix=(), min=1000, max=1000, rate=2000, window=500, **CLIENT)
-        with health_checks(server, image):
+        with health_checks(server, image) if is_checked else nullcontext():
             assert '"messages":16000,' in traffic.exchange("16000 0")
         traffic.finish()
         assert log_of(server.name).count("Starting nats-server") == 1

@@ -80,7 +80,7 @@ def tls_block(directory: Path, extra: str = "") -> str:
 
 @pytest.mark.spec("O945")
 @pytest.mark.slow
-@pytest.mark.parametrize(("scheme", "limit_mib"), [("http", 17), ("https", 22)])
+@pytest.mark.parametrize(("scheme", "limit_mib"), [("http", 15), ("https", 22)])
 def test_check_of_a_server_with_a_configuration_file_needs_little_memory(
     tmp_path: Path, scheme: str, limit_mib: int
 ) -> None:
