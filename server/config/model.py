@@ -313,3 +313,5 @@ class Evaluation:
     """
     unknown_limits: tuple[UnknownLimit, ...] = ()
     """The unknown keys that may be meant as limits. Each also has an entry in `warnings`."""
+    start_error: str = ""
+    """Why a start with these options would fail, or "". Only a reload fills this in."""

@@ -160,8 +160,9 @@ started with still take precedence. The log reports the result:
 - `Reload: …` at level `[ERR]` means that a file is invalid and that no setting has changed.
 
 `-sl reload` waits up to 60 seconds for the result, and prints its errors and warnings. It exits with 1 if a file or a
-certificate is rejected, a certificate is outside its validity, or no result arrives. It also exits with 1 if a change
-needs a restart, although the other changes are applied. `systemctl reload` then fails, and the server keeps running.
+certificate is rejected, a certificate is outside its validity, the next start would fail, or no result arrives.
+A reload that introduces a change that needs a restart applies the others, and exits with 1 too. Later reloads only warn
+of that change, and so does `stan-admin status`. If `systemctl reload` fails, the server keeps running.
 The command needs the server's local socket, so run it on Linux, in the server's container, as the server's user
 or as root. Without that socket, it only sends SIGHUP, says so, and exits with 0.
 
@@ -224,7 +225,7 @@ def effect_of_reload(name: str) -> tuple[str, str]:
     new = old.model_copy(update={name: object()})
     steps = plan(old, new)
     if steps.ignored:
-        return RESTART, steps.ignored[0]
+        return RESTART, next(iter(steps.ignored))
     if steps.changes_levels:
         return LEVELS, name
     return (LIMITS if steps.changes_limits else NATS_SERVER), name

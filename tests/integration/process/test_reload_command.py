@@ -17,10 +17,12 @@ import trustme
 from server.cli import reload_request, signal_command
 from server.protocol.local_socket import RELOAD_PATH
 from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import page
 from tests.support.network.certificates import write_certificate
 from tests.support.network.ports import HOST
+from tests.support.servers.failed_starts import exit_status
 from tests.support.servers.processes import wait_until
-from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
 
 pytestmark = pytest.mark.linux
 
@@ -61,6 +63,44 @@ def test_rejected_file_fails_with_its_reason_and_without_its_secrets(tmp_path: P
             1,
             "reload failed: not applied: hb_interval. Applied: NATS server. Restart the server to apply the rest\n",
         )
+
+
+@pytest.mark.spec("O1235")
+def test_only_the_reload_that_introduces_a_change_for_a_restart_fails(tmp_path: Path, capfd: Capture) -> None:
+    config = tmp_path / "stan.conf"
+    config.write_text('streaming { hb_interval: "5s" }')
+    with ServerProcess(store="MEMORY", options=("-c", str(config)), monitoring=True) as server:
+        for interval, status in (("7s", 1), ("7s", 0), ("8s", 1), ("5s", 0), ("8s", 1)):
+            config.write_text(f'streaming {{ hb_interval: "{interval}" }}')
+            actual, output = reload(server, capfd)
+            problems = page(f"{server.monitoring_url}/streaming/statusz")["problems"]
+            is_pending = interval != "5s"
+            assert (actual, "not applied: hb_interval" in output) == (status, is_pending)
+            assert [one["kind"] for one in problems] == ["restart_needed"] * is_pending
+
+
+@pytest.mark.spec("O622")
+def test_check_and_reload_fail_if_the_next_start_would(tmp_path: Path, capfd: Capture) -> None:
+    config = tmp_path / "stan.conf"
+    single = 'authorization { user: shop, password: "one" }\n'
+    listed = 'authorization { users: [{ user: shop, password: "one" }, { user: billing, password: "two" }] }\n'
+    refused = "would refuse this server's connection"
+    config.write_text(single)
+    with ServerProcess(options=("-c", str(config))) as server:
+        for text, reason in (
+            (listed, refused),
+            (listed + 'streaming { user: shop, password: "two" }', refused),
+            (single + "streaming { sd: true }\ncluster { port: 1 }\njetstream {}\nserver_name: a", "routes"),
+            (listed + 'streaming { user: shop, password: "one" }', ""),
+        ):
+            config.write_text(text)
+            checked = exit_status([*INTERPRETER, *server.arguments(), *server.options, "-t"])
+            for status, output in (checked, reload(server, capfd)):
+                assert (status, reason in output) == (int(bool(reason)), True), output
+
+        status, output = exit_status([*INTERPRETER, *server.arguments(), "-cid", "other", "-t"])
+        assert (status, 'cluster ID "other" does not match' in output) == (1, True), output
+        server.restart()
 
 
 @pytest.mark.spec("O227")

@@ -83,7 +83,7 @@ def test_setting_takes_effect_at_a_reload_and_is_shown(setting, origin, tmp_path
     assert digest_of(new.limits) != digest_of(old.limits)
 
     changes = plan(old, new)
-    assert (changes.changes_limits, changes.ignored) == (True, ())
+    assert (changes.changes_limits, changes.ignored) == (True, {})
     with leading(limits=old.limits) as leader:
         publisher = leader.client()
         publisher.publish("foo", 3)

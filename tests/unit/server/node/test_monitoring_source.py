@@ -74,7 +74,7 @@ def alone(**options: object) -> NodeMonitoringSource:
     given = Options(cluster_id="orders", **options)  # type: ignore[arg-type]
     shutdown = Shutdown(loop, Options())
     nats = NatsAccess(given, shutdown)
-    return NodeMonitoringSource("me", lambda: given, shutdown, loop, TimedSelector(), nats, Stages())
+    return NodeMonitoringSource("me", lambda: given, shutdown, loop, TimedSelector(), nats, Stages(), tuple)
 
 
 def role_with(raft: Raft | None = None, gauge: DiskGauge | None = None) -> SimpleNamespace:

@@ -115,7 +115,12 @@ def options(**fields: object) -> Options:
 
 def test_reload_with_equal_options_changes_nothing() -> None:
     steps = plan(options(), options())
-    assert (steps.changes_levels, steps.changes_limits, steps.changes_child, steps.ignored) == (False, False, False, ())
+    assert (steps.changes_levels, steps.changes_limits, steps.changes_child, tuple(steps.ignored)) == (
+        False,
+        False,
+        False,
+        (),
+    )
     assert steps.options == options()
 
 
@@ -139,7 +144,7 @@ def test_reload_applies_log_levels_limits_and_nats_settings(
     steps = plan(options(), new)
     assert (steps.changes_levels, steps.changes_limits, steps.changes_child) == parts
     assert steps.options == new
-    assert steps.ignored == ()
+    assert tuple(steps.ignored) == ()
 
 
 @pytest.mark.parametrize(
@@ -165,9 +170,9 @@ def test_reload_cannot_change_the_channel_list_of_a_partitioned_server() -> None
     old = options(partitioning=True, limits=StoreLimits(channels=entries))
     other_limits = options(partitioning=True, limits=StoreLimits(channels={"foo": ChannelLimits(max_msgs=5)}))
     steps = plan(old, other_limits)
-    assert (steps.options, steps.changes_limits, steps.ignored) == (other_limits, True, ())
+    assert (steps.options, steps.changes_limits, tuple(steps.ignored)) == (other_limits, True, ())
     steps = plan(old, options(partitioning=True, limits=StoreLimits(channels={**entries, "bar": ChannelLimits()})))
-    assert (steps.options, steps.changes_limits, steps.ignored) == (old, False, ("store_limits",))
+    assert (steps.options, steps.changes_limits, tuple(steps.ignored)) == (old, False, ("store_limits",))
 
 
 @pytest.mark.spec("O227")
@@ -176,4 +181,4 @@ def test_nats_settings_are_not_reloaded_with_an_external_nats_server() -> None:
     external = {"nats_urls": ("nats://h:1",)}
     steps = plan(options(**external), options(**external, user="u", nats_settings={"max_payload": 5000}))
     assert not steps.changes_child
-    assert steps.ignored == ("user",)
+    assert tuple(steps.ignored) == ("user",)
