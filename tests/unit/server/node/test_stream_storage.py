@@ -406,6 +406,17 @@ def test_mirror_or_source_is_refused_without_a_lasting_directory(words: str, tex
 
 
 @pytest.mark.spec("O1307")
+def test_store_dir_does_not_leave_the_streams_of_the_default_directory_behind() -> None:
+    """Release 0.16.0 put the streams there with these settings."""
+    text = f"{MIRROR}jetstream {{ store_dir: js }}"
+    make_stream(STREAMS)
+    with pytest.raises(OptionError, match='the streams are in "data/jetstream", and store_dir "js" has none'):
+        prepared(f"{FILE} -js", text)
+    STREAMS.rename("js")
+    assert prepared(f"{FILE} -js", text) == StreamStorage(Path("js"))
+
+
+@pytest.mark.spec("O1307")
 def test_refusal_names_the_temporary_directory_that_has_the_streams(tmp_path: Path) -> None:
     make_stream(tmp_path / "nats")
     for words in (SQL, f"{FILE} -js"):
