@@ -87,6 +87,10 @@ class PlainDispatcher(Dispatcher):
         delivery_frames(self.subscribers[0].frame_head, messages, self.context.output.parts)
         self.note_sent(self.context, [self], range(first, first + len(messages)), size)
 
+    def withhold(self, seq: int) -> Subscriber:
+        self.window.sent_to(seq + 1)
+        return self.subscribers[0]
+
     @staticmethod
     def note_sent(context: DeliveryContext, dispatchers: list[PlainDispatcher], seqs: range, size: int) -> None:
         """Record each dispatcher's first delivery of `seqs`. Output the frames first, because a probe may follow."""

@@ -416,6 +416,12 @@ class QueueGroupDispatcher(Dispatcher):
         if due_ns < self.alarm.due_ns:
             self.alarm.set(deadlines.next_due_ns)
 
+    def withhold(self, seq: int) -> Subscriber:
+        assert seq == self.window.holders.last + 1
+        (member,) = self._choice.distribute(1)
+        self.window.holders.append(array("H", [member.slot]))
+        return member.subscriber
+
     def resend(self, seqs: list[int], frames: list[bytes], subscriber: Subscriber | None) -> list[Subscriber]:
         """Queue redeliveries to `subscriber`, or else to members chosen by load, and return the receiver of each.
 

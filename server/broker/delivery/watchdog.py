@@ -102,6 +102,8 @@ class Watchdog:
                 online_since_ns = next(iter(dispatcher.subscribers.values())).subscribed_ns
                 ages.sample(window, pending, dispatcher.extensions, online_since_ns, self.shell.monotonic_ns())
                 dispatcher.redelivery.review_promises()
+                if dispatcher.oversized:
+                    dispatcher.review_oversized()
             yield
 
     def _forget_removed(self) -> None:

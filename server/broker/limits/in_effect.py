@@ -19,14 +19,18 @@ would leave a queue unlimited, it keeps a size limit and refuses publishes while
 
 No evidence counts while the configuration has a mistyped limit, which may be meant to override the lower one (O681).
 
+Nor does any evidence let a limit remove a work queue's unfinished jobs. The queue keeps its earlier settings until the
+jobs fit into the new ones, however these have arrived: by a start, an election, a reload or a channel move (O1550).
+
 Once the limit is in effect, `LimitReplication` proposes it, and every node deletes the oldest messages above it when it
 applies that entry. A channel with `refuse_when_full` loses only finished jobs, and otherwise refuses publishes.
 """
 
-from collections.abc import Iterator, KeysView, Mapping
+from collections.abc import Callable, Iterator, KeysView, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum, auto
-from typing import Final, Protocol
+from itertools import islice
+from typing import Final, NamedTuple, Protocol
 
 from server.broker.limits import protection
 from server.config.channel_limits import EffectiveLimits, LimitRules
@@ -35,7 +39,16 @@ from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import LeaderLimits, Limits
 from store.machine.state import Channel
 
-REMOVING_LIMITS: Final = ("max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")
+RECOUNTED_MAX: Final = 100
+"""The most endangered work queues whose jobs one `take_review_request` counts again."""
+
+
+class JobLoss(NamedTuple):
+    """A work queue has `jobs` unfinished jobs, of which a new value of `setting` would remove some or all."""
+
+    channel: str
+    setting: str
+    jobs: int
 
 
 class LimitState(StrEnum):
@@ -62,7 +75,8 @@ class LimitEvent(StrEnum):
     FOUND_UNLIMITED = auto()
     """A new leader has found a channel with neither limits nor such a record."""
     FOUND_QUEUE = auto()
-    """A new leader has found the record of a work queue, or a channel move has brought one."""
+    """A new leader has found the record of a work queue, a channel move has brought one, or a queue's
+    unfinished jobs do not fit into reloaded limits."""
     CREATED_WITHOUT_QUORUM = auto()
     """A leader that may not tighten limits has created the channel. The defaults count as its earlier limits."""
     NOTHING_TO_PROTECT = auto()
@@ -72,7 +86,7 @@ class LimitEvent(StrEnum):
     QUORUM_REACHED = auto()
     """`Agreement.may_tighten` is true."""
     CONFIRMED = auto()
-    """`Agreement.is_confirmed` is true."""
+    """`Agreement.is_confirmed` is true, and the queue's unfinished jobs fit into this node's limits."""
 
 
 TRANSITIONS: Final[Mapping[LimitState, Mapping[LimitEvent, LimitState]]] = {
@@ -145,12 +159,23 @@ class LimitsInEffect:
     """The limits of every channel during one leadership. A channel's limits change only in `review`."""
 
     def __init__(
-        self, rules: LimitRules, agreement: Agreement, *, message_overhead: int, is_ft: bool, is_cluster_group: bool
+        self,
+        rules: LimitRules,
+        agreement: Agreement,
+        find_loss: Callable[[str, EffectiveLimits, EffectiveLimits], JobLoss | None],
+        *,
+        message_overhead: int,
+        is_ft: bool,
+        is_cluster_group: bool,
     ) -> None:
         self.rules = rules
         self.message_overhead = message_overhead
         """The bytes that count towards max_bytes for each message, in addition to its encoded size (O511)."""
+        self.endangered: dict[str, JobLoss] = {}
+        """The work queues whose jobs do not fit into this node's limits. Invariant: each is `AWAITING_CONFIRMATION`."""
         self._agreement = agreement
+        self._find_loss = find_loss
+        """`JobLosses.find`, which takes a channel's name, its current settings and the wanted ones."""
         self._is_ft = is_ft
         self._is_cluster_group = is_cluster_group
         self._limits: dict[str, EffectiveLimits] = {}
@@ -212,7 +237,7 @@ class LimitsInEffect:
         if self.state_of(name) is not LimitState.AWAITING_QUORUM:
             return ""
         own = self._own_limits(name)
-        for key in REMOVING_LIMITS:
+        for key in protection.REMOVING_LIMITS:
             if getattr(own, key) != getattr(self._limits[name], key):
                 return key.removesuffix("_ns")
         return "remove_acked"
@@ -277,10 +302,23 @@ class LimitsInEffect:
         """Return whether evidence has arrived for which some channel waits. The caller must then review them all."""
         has_dispute_ended = bool(self._disputed) and not self._agreement.is_disputed()
         has_quorum = LimitEvent.QUORUM_REACHED in self._awaited and self._may_tighten()
-        if has_dispute_ended or has_quorum or self._has_awaited_confirmation():
+        if has_dispute_ended or has_quorum or self._has_awaited_confirmation() or self._has_backlog_shrunk():
             self._awaited.clear()
             return True
         return False
+
+    def _has_backlog_shrunk(self) -> bool:
+        """Count the jobs of the next endangered queues again, and return whether those of any fit now."""
+        names = list(islice(self.endangered, RECOUNTED_MAX))
+        for name in names:
+            self._note_loss(name, self._own_limits(name), self._limits[name])
+        return any(name not in self.endangered for name in names)
+
+    def _note_loss(self, name: str, own: EffectiveLimits, current: EffectiveLimits) -> None:
+        """Put a queue at the end of `endangered` if `own` would remove jobs that `current` keeps, or else remove it."""
+        self.endangered.pop(name, None)
+        if loss := self._find_loss(name, current, own):
+            self.endangered[name] = loss
 
     def _has_awaited_confirmation(self) -> bool:
         return LimitEvent.CONFIRMED in self._awaited and self._is_confirmed()
@@ -296,6 +334,11 @@ class LimitsInEffect:
     def review(self, name: str) -> EffectiveLimits:
         """Advance a channel's state as far as the evidence allows, and return the limits that apply from now on."""
         limits = own = self._own_limits(name)
+        current = self._limits.get(name, own)
+        is_protected = self.state_of(name) is LimitState.AWAITING_CONFIRMATION
+        if current != own and not is_protected and self._find_loss(name, current, own):
+            self._fire(name, LimitEvent.FOUND_QUEUE, current)
+
         while (override := self._overrides.get(name)) is not None:
             outcome = self._examine(name, own, override)
             if isinstance(outcome, EffectiveLimits):
@@ -338,6 +381,7 @@ class LimitsInEffect:
 
     def _examine_queue(self, name: str, own: EffectiveLimits, earlier: EffectiveLimits) -> LimitEvent | EffectiveLimits:
         combined = protection.combine(own, earlier)
+        self._note_loss(name, own, combined)
 
         # A cluster group cannot list a channel before it has moved there, so its agreement says nothing about it.
         is_unlisted = self._is_cluster_group and not self.rules.has_entry_for(name)
@@ -353,6 +397,8 @@ class LimitsInEffect:
 
         if combined == own:
             return LimitEvent.NOTHING_TO_PROTECT
+        if name in self.endangered:
+            return combined
         if not self._are_rules_outdated and self._is_confirmed():
             return LimitEvent.CONFIRMED
         self._awaited.add(LimitEvent.CONFIRMED)
@@ -366,9 +412,11 @@ class LimitsInEffect:
     def forget(self, name: str) -> None:
         self._limits.pop(name, None)
         self._overrides.pop(name, None)
+        self.endangered.pop(name, None)
         self._disputed.discard(name)
 
     def clear_in_steps(self) -> Iterator[None]:
         self._disputed.clear()
+        self.endangered.clear()
         yield from clear_in_steps(self._overrides)
         yield from clear_in_steps(self._limits)

@@ -18,6 +18,8 @@ from store.entries.operations import LeaderLimits, Limits
 from store.machine.extension_state import VALUE_MAX_BYTES
 from store.machine.state import Channel
 
+REMOVING_LIMITS: Final = ("max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")
+
 SETTINGS_KEY: Final = "queue.settings"
 """The extension state key of a JSON array with the `_FIELDS` in effect. Later releases may append to it.
 
@@ -167,6 +169,17 @@ def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
 def without_history(own: EffectiveLimits, combined: EffectiveLimits) -> EffectiveLimits:
     """Return a combination that keeps both sides' unfinished jobs, but only the finished ones that `own` keeps."""
     return _reverted(combined, own) if own.is_work_queue else combined
+
+
+def tightened(current: EffectiveLimits, wanted: EffectiveLimits) -> list[str]:
+    """Return the names of the limits with which `wanted` can remove unfinished jobs that `current` keeps."""
+    if wanted.refuse_when_full or not current.is_work_queue:
+        return []
+    return [
+        key
+        for key in REMOVING_LIMITS
+        if getattr(wanted, key) and (current.refuse_when_full or not 0 < getattr(current, key) <= getattr(wanted, key))
+    ]
 
 
 def keeps_every_job(own: EffectiveLimits, combined: EffectiveLimits) -> bool:

@@ -65,6 +65,11 @@ class StuckSearch:
 
     def examine(self, record: Record, channel: Channel, key: int) -> Generator[float, None, WaitingMessages | None]:
         """Update what is known about a consumer, and return its problem if it has one."""
+        if (waiting := self._oversized(record, channel, key)) is not None:
+            self._sightings.pop(key, None)  # the wait is not the consumer's fault
+            self.problems[key] = waiting
+            return waiting
+
         unsettled = consumers.unsettled(record)
         oldest = self._look_up(record, channel, key, unsettled.start)[0] if unsettled else None
         messages = [oldest] if oldest and oldest.excuse is None else (yield from self._up_to_blocker(record, channel))
@@ -87,6 +92,16 @@ class StuckSearch:
         else:
             self.problems[key] = finding
         return finding
+
+    def _oversized(self, record: Record, channel: Channel, key: int) -> WaitingMessages | None:
+        """Return the finding for a consumer that waits at a message above NATS's max_payload (B97)."""
+        dispatcher = self._source.dispatchers().get(key)
+        if dispatcher is None or not dispatcher.oversized:
+            return None
+        seq, size = min(dispatcher.oversized.items())
+        name = consumers.describe(ConsumerNames.of(channel.name, record))
+        lag = consumers.lag(record, channel)
+        return WaitingMessages("stuck", channel.name, lag, seq, name, key, blocked_by="max_payload", needed_bytes=size)
 
     def _observe(self, key: int, sighting: Sighting, messages: list[Pending], now_ns: int) -> Subscriber | None:
         """Record the messages up to the blocker, and return the holder of the last one if it is unresponsive."""

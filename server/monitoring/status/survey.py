@@ -71,6 +71,10 @@ def _copy_rank(copy: BridgeStatus) -> tuple[int, ...]:
     return bool(copy.trouble), copy.trouble not in STARTING, copy.is_switching, bool(copy.warning), copy.lag or 0
 
 
+def _backlog_rank(backlog: WaitingMessages) -> tuple[int, ...]:
+    return bool(backlog.blocked_by), backlog.count
+
+
 class Survey:
     """Runs the surveys of one leadership. Surveys may overlap."""
 
@@ -151,7 +155,7 @@ class Survey:
         )
 
     def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[WaitingMessages]]]:
-        worst = {kind: _Worst[WaitingMessages](SAME_KIND_MAX, lambda backlog: (backlog.count,)) for kind in KINDS}
+        worst = {kind: _Worst[WaitingMessages](SAME_KIND_MAX, _backlog_rank) for kind in KINDS}
 
         def add(backlog: WaitingMessages) -> None:
             is_listed_for_losses = backlog.kind == "near_limit" and self._losses.recent(backlog.consumer_id) > 0

@@ -2,7 +2,9 @@
 
 import asyncio
 import os
+import re
 import shutil
+import signal
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -41,6 +43,13 @@ from tests.support.stores.databases import DRIVERS
 pytestmark = pytest.mark.asyncio
 
 ORDERED = "jobs { single_active: true }"
+
+
+async def assert_reload_is_rejected(server: ServerProcess) -> None:
+    mark = server.mark()
+    os.kill(server.pid, signal.SIGHUP)
+    await asyncio.to_thread(server.wait_for_log, 'Reload: work queue "jobs" has 3 unfinished job', since=mark)
+    assert "`stan-admin channels purge`" in server.log
 
 
 async def publish_when_free(client: RawClient, channel: str, data: bytes) -> None:
@@ -330,17 +339,23 @@ async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(
             outdated, third = nodes.followers()
             await publish_numbered(client, "jobs", 3)
             configure(path, "", PATIENT, "max_msgs: 1")
-            await reload(outdated)
-            await reload(third)
+            await wait_stored(outdated, "jobs", 3, last=3)
+            await assert_reload_is_rejected(outdated)
+            for node in (outdated, third):
+                await asyncio.to_thread(node.stop)
+                await asyncio.to_thread(node.spawn)
+                await all_follow(nodes, await clients.nats())
             await admin(nodes.url, "cluster", "transfer", outdated.node_id, "--yes")
             await wait_problem(first, "settings_inherited")
             assert "keeping the earlier settings of channels" in outdated.log
             assert (await client.publish("jobs", b"4")).error == FULL
             await wait_stored(outdated, "jobs", 3, last=3)
+            await admin(nodes.url, "channels", "purge", "jobs", "--keep=1", "--yes")
+            await wait_stored(first, "jobs", 1, last=3)
             await reload(first)
-            await wait_stored(third, "jobs", 1, last=3)
-            await publish_numbered(client, "jobs", 1)
             await wait_problem(outdated, "settings_inherited", is_listed=False)
+            await publish_numbered(client, "jobs", 1)
+            await wait_stored(third, "jobs", 1, last=4)
 
 
 @pytest.mark.spec("B478", "O984")
@@ -369,8 +384,8 @@ async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(t
         await wait_stored(node, "jobs", 3, last=3)
         await wait_stored(node, "plain", 3, last=3)
         await reload(node)
-        await wait_stored(node, "jobs", 1, last=3)
         await wait_stored(node, "plain", 1, last=3)
+        await wait_stored(node, "jobs", 3, last=3)
 
 
 @pytest.mark.spec("B478")
@@ -389,14 +404,16 @@ async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
             for channel in ("jobs", "events"):
                 await publish_numbered(client, channel, 3)
             failed.kill()
-            configure(path, "", PATIENT, "max_msgs: 1")
+            configure(path, "jobs { max_msgs: 3 }", PATIENT, "max_msgs: 1")
             await reload(second)
             await admin(nodes.url, "cluster", "transfer", second.node_id, "--yes")
             await reload(first)
             await wait_stored(second, "events", 1, last=3)
             assert (await client.publish("jobs", b"4")).error == FULL
             await reload(second)
-            await wait_stored(second, "jobs", 1, last=3)
+            await wait_problem(second, "settings_inherited", is_listed=False)
+            await publish_numbered(client, "jobs", 1)
+            await wait_stored(second, "jobs", 3, last=4)
 
 
 @pytest.mark.spec("B478", "O984")
@@ -460,7 +477,63 @@ async def test_an_outdated_ft_server_keeps_a_queue_until_it_is_reloaded_while_ac
             assert (await client.publish("jobs", b"4")).error == FULL
             await wait_stored(pair.active, "jobs", 3, last=3)
             await reload(pair.active)
+            assert (await client.publish("jobs", b"4")).error == FULL
+            worker = await client.subscribe("jobs", durable_name="d")
+            await worker.wait_count(3)
             await wait_stored(pair.active, "jobs", 1, last=3)
+
+
+@pytest.mark.spec("O1550")
+@pytest.mark.parametrize("store", ["file", next(iter(DRIVERS))])
+async def test_a_mistyped_channel_removes_no_job_in_a_reload_or_at_a_start(store: str, tmp_path: Path) -> None:
+    with served(tmp_path, f"jobs {{ {BOUNDED} }}", store) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            await publish_numbered(client, "jobs", 3)
+            configure(tmp_path / "stan.conf", f"jbos {{ {BOUNDED} }}", limits="max_msgs: 1")
+            await assert_reload_is_rejected(server)
+            await restart(server, "stop", client)
+            await wait_problem(server, "settings_inherited")
+            await wait_stored(server, "jobs", 3, last=3)
+            await admin(server.url, "channels", "purge", "jobs", "--yes")
+            await wait_problem(server, "settings_inherited", is_listed=False)
+            await publish_numbered(client, "jobs", 2)
+            await wait_stored(server, "jobs", 1, last=5)
+
+
+@pytest.mark.spec("B97")
+async def test_jobs_above_a_lowered_max_payload_wait_until_they_are_skipped_or_fit(tmp_path: Path) -> None:
+    path, large = tmp_path / "nats.conf", bytes(20_000)
+    options = (*configure(tmp_path / "stan.conf", f"jobs {{ {BOUNDED} }}"), "-c", str(path))
+    path.write_text("max_payload: 64KB")
+    with ServerProcess(store="FILE", monitoring=True, options=options) as server:
+
+        async def restart_with(max_payload: str) -> None:
+            path.write_text(f"max_payload: {max_payload}")
+            await asyncio.to_thread(server.stop)
+            await asyncio.to_thread(server.start)
+
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            for data in (large, b"2", large, b"4"):
+                assert (await client.publish("jobs", data)).error == ""
+
+        await restart_with("16KB")
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            worker = await client.subscribe("jobs", durable_name="d", queue_group="g")
+            await wait_problem(server, "stuck")
+            status = await asyncio.to_thread(fetch, f"{server.monitoring_url}/streaming/statusz")
+            (consumer,) = re.findall(r"messages skip jobs 1 (--consumer=\d+)", status.text)
+            await admin(server.url, "messages", "skip", "jobs", "1", consumer, "--yes")
+            assert payloads(await worker.take(1)) == [b"2"]
+            await wait_stored(server, "jobs", 2, last=4)
+            assert (await client.close_subscription(worker)).error == ""
+
+        await restart_with("64KB")
+        async with Clients(server.url) as clients:
+            worker = await (await clients.connect()).subscribe("jobs", durable_name="d", queue_group="g")
+            assert payloads(await worker.take(2)) == [large, b"4"]
 
 
 @pytest.mark.spec("B478")
@@ -469,9 +542,10 @@ async def test_a_standalone_server_starts_with_its_own_settings(tmp_path: Path) 
         async with Clients(server.url) as clients:
             client = await clients.connect()
             await publish_numbered(client, "jobs", 3)
-            configure(tmp_path / "stan.conf", "jobs { max_msgs: 1 }")
+            configure(tmp_path / "stan.conf", "jobs { max_msgs: 3 }")
             await restart(server, "stop", client)
-            await wait_stored(server, "jobs", 1, last=3)
+            await publish_numbered(client, "jobs", 1)
+            await wait_stored(server, "jobs", 3, last=4)
             assert "keeping the earlier settings" not in server.log
 
 

@@ -3,7 +3,8 @@
 from math import inf
 
 from server.broker.channels import Channels
-from server.broker.limits.in_effect import REMOVING_LIMITS, LimitsInEffect, LimitState
+from server.broker.limits.in_effect import LimitsInEffect, LimitState
+from server.broker.limits.protection import REMOVING_LIMITS
 from server.config.channel_limits import EffectiveLimits
 
 
@@ -21,6 +22,8 @@ def check_channels(channels: Channels) -> None:
 def _check_limits(limits: LimitsInEffect) -> None:
     disputed = {name for name in limits.overridden if limits.state_of(name) is LimitState.DISPUTED}
     assert limits._disputed == disputed, "the index of the disputed channels is wrong"
+    for name in limits.endangered:
+        assert limits.state_of(name) is LimitState.AWAITING_CONFIRMATION, f"{name} is endangered, but not protected"
 
     for name, override in limits._overrides.items():
         assert name in limits._limits, f"{name} is protected, but has no limits"

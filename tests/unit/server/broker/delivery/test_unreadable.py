@@ -8,21 +8,6 @@ from store.errors import CorruptionError
 from tests.support.leader.harness import damage, leading
 
 
-@pytest.mark.spec("B97")
-def test_a_message_above_the_max_payload_of_nats_is_skipped_and_counts_as_acked(leader):
-    me = leader.client()
-    for size in (10, 900, 20, 2000, 30):
-        me.publish("foo", 1, b"x" * size)
-    leader.nats.max_payload = 800
-    leader.leadership.on_connected()
-    sub = me.subscribe("foo", "in")
-    assert leader.seqs("in") == [1, 3, 5]
-    me.ack(sub, 1, 3, 5)
-    leader.loop.move(0.1)
-    assert (sub.last_sent, sub.floor, len(sub.acked)) == (5, 5, 0)
-    assert leader.delivery().pending == 0
-
-
 @pytest.mark.spec("B97", "B394")
 def test_a_message_is_not_sent_if_the_redelivery_fields_push_it_over_the_max_payload(caplog):
     """NATS closes the connection of a server that exceeds max_payload."""
@@ -36,21 +21,7 @@ def test_a_message_is_not_sent_if_the_redelivery_fields_push_it_over_the_max_pay
         leader.restart()
         leader.loop.move(100)
         assert all(len(frame.payload) <= size + 2 for frame in leader.take())
-        assert "larger than NATS allows, skipped: channel=foo seq=1 " in caplog.text
-
-
-@pytest.mark.spec("B97")
-def test_a_pending_message_above_the_max_payload_counts_as_acked(leader):
-    me = leader.client()
-    me.subscribe("foo", "in", ack_wait_s=1)
-    me.publish("foo", 1, b"x" * 900)
-    me.publish("foo", 1, b"x")
-    leader.seqs("in")
-    leader.nats.max_payload = 800
-    leader.leadership.on_connected()
-    leader.loop.move(1)
-    assert leader.seqs("in") == ["2r1"]
-    assert leader.delivery().pending == 1
+        assert "larger than NATS allows, its subscription waits: channel=foo seq=1 " in caplog.text
 
 
 @pytest.mark.spec("B238")
@@ -159,18 +130,6 @@ def test_damaged_pending_message_holds_back_no_other(leader, group):
     repair()
     leader.loop.move(1)
     assert leader.seqs("in") == ["1r3", "2r1", "3r3"]
-
-
-@pytest.mark.spec("B97")
-@pytest.mark.parametrize("group", ["", "g"])
-def test_skipping_a_pending_message_above_the_max_payload_is_logged(leader, caplog, group):
-    me = leader.client()
-    me.subscribe("foo", "in", group=group, ack_wait_s=1)
-    me.publish("foo", 1, b"x" * 900)
-    leader.nats.max_payload = 800
-    leader.leadership.on_connected()
-    leader.loop.move(1)
-    assert [record.message for record in caplog.records if "skipped: channel=foo seq=1" in record.message]
 
 
 @pytest.mark.spec("B83.4", "B124")

@@ -45,7 +45,9 @@ def stored(limits):
 
 
 def leader(own, evidence, *, is_ft=False, is_cluster_group=False):
-    return LimitsInEffect(own.rules(), evidence, message_overhead=0, is_ft=is_ft, is_cluster_group=is_cluster_group)
+    return LimitsInEffect(
+        own.rules(), evidence, lambda *_: None, message_overhead=0, is_ft=is_ft, is_cluster_group=is_cluster_group
+    )
 
 
 WAITS = [

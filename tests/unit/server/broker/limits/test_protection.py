@@ -39,9 +39,13 @@ def test_a_queue_keeps_its_settings_through_elections_until_the_new_ones_are_con
         assert caplog.text.count('this configuration weakens: channels=1 first="foo"') == 2
         me.publish("bar", 2)
         assert leader.channel("bar").count == 1
+        me.ack(me.subscribe("foo", "in", durable="d"), 1, 2, 3)
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 3
         leader.are_limits_confirmed = True
         leader.loop.move(3)
-        assert (leader.channel("foo").count, dict(leader.channel("foo").extension_state)) == (0, {})
+        assert leader.channel("foo").count == 0
+        assert "queue.settings" not in leader.channel("foo").extension_state
 
 
 @pytest.mark.spec("B478")
@@ -127,7 +131,7 @@ def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum(remove_a
         assert leader.leadership.components.channels.limits.waiting_limit("foo") == "max_msgs"
         leader.may_tighten_limits = True
         leader.loop.move(3)
-        assert leader.channel("foo").count == 2
+        assert leader.channel("foo").count == (5 if remove_acked else 2)  # a queue keeps its unfinished jobs
 
 
 @pytest.mark.spec("O984")

@@ -229,20 +229,6 @@ def test_largest_accepted_message_still_fits_the_max_payload_when_redelivered(le
     assert max(len(frame.payload) for frame in frames) <= 10 * KIB
 
 
-@pytest.mark.spec("B97")
-def test_skipping_a_message_above_the_max_payload_is_logged(leader, caplog):
-    me = leader.client()
-    for size in (10, 900, 20):
-        me.publish("foo", 1, b"x" * size)
-    leader.nats.max_payload = 800
-    leader.leadership.on_connected()
-    me.subscribe("foo", "in")
-    assert leader.seqs("in") == [1, 3]
-    (line,) = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
-    assert "channel=foo seq=2" in line
-    assert "max_payload=800" in line
-
-
 @pytest.mark.spec("B267")
 def test_pending_messages_that_a_limit_removed_are_replicated_as_acked():
     with leading(limits=StoreLimits(max_msgs=2), hb_interval_ns=NEVER_NS) as leader:
