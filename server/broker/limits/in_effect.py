@@ -381,6 +381,7 @@ class LimitsInEffect:
 
     def _examine_queue(self, name: str, own: EffectiveLimits, earlier: EffectiveLimits) -> LimitEvent | EffectiveLimits:
         combined = protection.combine(own, earlier)
+        self._limits.setdefault(name, combined)  # a mirror reads them when it is asked which jobs it holds
         self._note_loss(name, own, combined)
 
         # A cluster group cannot list a channel before it has moved there, so its agreement says nothing about it.

@@ -501,6 +501,19 @@ async def test_a_mistyped_channel_removes_no_job_in_a_reload_or_at_a_start(store
             await wait_stored(server, "jobs", 1, last=5)
 
 
+@pytest.mark.spec("O1550")
+async def test_a_mirrored_queue_starts_with_limits_that_its_jobs_exceed(tmp_path: Path) -> None:
+    more = 'jetstream { mirror: ["jobs"] }'
+    with served(tmp_path, f"jobs {{ {BOUNDED} }}", more=more) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            await publish_numbered(client, "jobs", 3)
+            configure(tmp_path / "stan.conf", "", more, "max_msgs: 1")
+            await restart(server, "stop", client)
+            await wait_problem(server, "settings_inherited")
+            await wait_stored(server, "jobs", 3, last=3)
+
+
 @pytest.mark.spec("B97")
 async def test_jobs_above_a_lowered_max_payload_wait_until_they_are_skipped_or_fit(tmp_path: Path) -> None:
     path, large = tmp_path / "nats.conf", bytes(20_000)
