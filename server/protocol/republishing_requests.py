@@ -14,7 +14,7 @@ class Republished(Reply):
     next: int
     last: int
     damage: list[Annotated[tuple[int, int, str], Strict(False)]]
-    """The first and last sequence, and the error, of each corrupted range that was skipped."""
+    """The first and last sequence, and the error, of each corrupted or removed range that was skipped."""
     stopped: str = ""
     """The error that ended the request early."""
     stopped_code: str = ""

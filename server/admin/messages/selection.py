@@ -90,7 +90,7 @@ class MessageSelection:
 
     @contextmanager
     def listing(self, *, as_json: bool) -> Iterator[Iterator[MsgProto]]:
-        """Yield the messages to print. Afterwards, say what was left out, and exit with an error after damage."""
+        """Yield the messages to print. Afterwards, say what was left out, and exit with an error after a gap."""
         cursor = self._cursor
         self._is_json = as_json
         try:
@@ -118,7 +118,8 @@ class MessageSelection:
                 yield item
                 continue
             warn(str(item))
-            if item.damage:  # removals are no error, because a busy channel at its limit always has them
+            # --from 1 stands for the oldest message. A gap between stored messages is a loss from an earlier repair.
+            if item.damage or 1 < item.first < self._oldest():
                 self._missed += item.last + 1 - item.first
 
     def _oldest(self) -> int:

@@ -6,6 +6,9 @@ durable still needs, is never displaced, so the publish is refused instead.
 The limits also cover the *unapplied* messages, which are accepted but not stored yet. Counting these is too slow for
 every publish. After counting, the channel therefore gets an *allowance* of bytes, `LiveChannel.room`. Each message uses
 at least its share of both limits from it, even on the fast path, and the messages are counted again when it runs out.
+
+Any other channel drops its oldest messages instead. Copies and replays must not make it drop one that a durable needs,
+so they count its room in the same way (O1560).
 """
 
 import logging
@@ -21,6 +24,8 @@ from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches
 from server.broker.ingest.open_batch import ROOM_MARGIN_BYTES, LiveChannel
 from server.broker.removal_steps import STEP_BYTES, STEP_MESSAGES
 from server.broker.retention.work_queues import WorkQueues
+from server.config.units import quote
+from server.errors import RequestError
 from store.entries.operations import NO_LIMITS, Expire
 from store.errors import NotLoadedError, StoreError
 from store.machine.state import Channel, State
@@ -34,6 +39,9 @@ SPARE_MAX: Final = 1024
 
 QUIET_S: Final = 1.0
 """The time without a refusal after which a channel is logged as having resumed. A busy one fills up many times."""
+
+type CopyAllowances = dict[LiveChannel, tuple[int, int]]
+"""The messages and bytes that are known to fit into each channel. They are valid until the event loop runs again."""
 
 
 @dataclass(slots=True)
@@ -62,8 +70,8 @@ class QueueCapacity:
             live.room -= cost
             return True
 
-        # The allowance is used up, so count exactly. A channel whose creation is not applied yet stores nothing.
-        channel = self.state.channels_by_id.get(live.channel_id) or Channel(live.channel_id, live.name, NO_LIMITS)
+        # The allowance is used up, so count exactly.
+        channel = self._stored(live)
         added = live.seq - channel.last_seq + count
         added_bytes = self._unapplied_bytes(channel, live) + count * size
         excess, excess_bytes = self._excess(channel, added, added_bytes)
@@ -81,6 +89,53 @@ class QueueCapacity:
         # Each message costs at least ROOM_MARGIN_BYTES, so one number enforces both limits.
         live.room = max(min(free_messages * ROOM_MARGIN_BYTES, free_bytes), 0)
         return not live.has_refused
+
+    def take_for_copy(self, live: LiveChannel, size: int, allowances: CopyAllowances) -> None:
+        """Reserve room for a republished message of `size` bytes in a channel without `refuse_when_full`.
+
+        Raises:
+            RequestError: the limits would remove a message that a durable needs.
+            NotLoadedError: the store must first read the sizes of the oldest messages.
+
+        """
+        cost = size + self.channels.limits.message_overhead
+        free_messages, free_bytes = allowances.get(live, (0, 0))
+        if free_messages < 1 or free_bytes < cost:
+            free_messages, free_bytes = self._room_for_copies(live, cost)
+        if free_messages < 1 or free_bytes < cost:
+            limit = "max_msgs" if free_messages < 1 else "max_bytes"
+            text = (
+                f"channel {quote(live.name)} has reached {limit}, and would drop a message that a durable still needs:"
+                f" let its durables catch up, remove unused ones (see `stan-admin durables ls`), or raise {limit}"
+            )
+            raise RequestError(text, field="channel", value=live.name)
+        allowances[live] = (free_messages - 1, free_bytes - cost)
+
+    def _room_for_copies(self, live: LiveChannel, cost: int) -> tuple[int, int]:
+        """Return how many messages and bytes fit if only finished messages are dropped. The next one takes `cost`."""
+        channel = self._stored(live)
+        first_needed = self.work_queues.first_needed(channel, live)
+        if first_needed is None:
+            return sys.maxsize, sys.maxsize
+        if first_needed > live.seq:  # the limits never remove the newest message, whatever its size (B326)
+            return 1, cost
+
+        excess, excess_bytes = self._excess(channel, live.seq - channel.last_seq, self._unapplied_bytes(channel, live))
+        finished = max(first_needed - channel.first_seq, 0)
+        # The finished messages can be gigabytes, so measure only those that the next log entry may drop.
+        wanted_bytes = excess_bytes + max(cost, BATCH_MAX_BYTES) if finished else 0
+        if (load := self.store.reads.measure(channel, 0, wanted_bytes)) is not None:
+            raise NotLoadedError(load)
+        try:
+            totals = self._size_totals(channel, live, wanted_bytes)
+        except StoreError as error:
+            raise RequestError(str(error), field="channel", value=live.name) from error
+        finished_bytes = totals[min(finished, len(totals) - 1)] - totals[0]
+        return finished - excess, finished_bytes - excess_bytes
+
+    def _stored(self, live: LiveChannel) -> Channel:
+        """Return the channel's applied state, which is empty until its creation is applied."""
+        return self.state.channels_by_id.get(live.channel_id) or Channel(live.channel_id, live.name, NO_LIMITS)
 
     def next_shrink(self, channel: Channel, live: LiveChannel) -> int:
         """Return the new first sequence that brings a channel one step closer to limits that were lowered.

@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 
 from server.broker.loading import after_load
 from server.broker.requests.administration import RangeRemoval
+from server.broker.retention.room import CopyAllowances
 from server.errors import RequestError
 from server.extensions.port import BrokerPort, Committed, Handlers, Respond
 from server.protocol import names, responses
@@ -68,7 +69,7 @@ CHUNKS_IN_FLIGHT_MAX: Final = 16
 """Maximum number of chunks that are proposed but not yet applied. The log can commit several at once."""
 
 DAMAGE_MAX: Final = 500
-"""Maximum number of corrupted sequence ranges that one reply reports."""
+"""Maximum number of corrupted or removed sequence ranges that one reply reports."""
 
 CHANNEL_ALLOWED: Final = "1 to 255 bytes without whitespace, control characters, /, * or >, and no empty token"
 """The rules for a channel name, as stated in an error message."""
@@ -88,7 +89,8 @@ def handlers(port: BrokerPort) -> Handlers:
         is_whole = first == port.first_unexpired(channel) and channel.last_seq - last <= channel.count * NEWER_SHARE
         if is_whole and (text := _copy_shortage(port, request)):
             raise RequestError(text, field="target", value=request.target)
-        Republisher(port, running, channel, first, last, request.target, done).start()
+        start = request.first if request.first > 1 else first  # a missing start is reported, but 1 means the oldest
+        Republisher(port, running, channel, start, last, request.target, done).start()
 
     def check(request: CheckRepublish, done: Respond[str]) -> None:
         done(_copy_refusal(port, request.target) or _copy_shortage(port, request))
@@ -333,6 +335,10 @@ class Republisher:
     def _add_chunk(self) -> int:
         """Add one chunk of messages to the pending log entry, advance the position, and return their number."""
         port = self.port
+        if self._position < (oldest := port.first_unexpired(self.source)):
+            self._skip_removed(min(oldest, self.last_seq + 1))
+            if self._position > self.last_seq:
+                return 0
         limit = min(CHUNK_MAX_COUNT, self.last_seq - self._position + 1)
         try:
             seq, messages = port.store.reads.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
@@ -342,9 +348,10 @@ class Republisher:
         self._position = min(seq, self.last_seq + 1)
         pause_ns = port.shell.monotonic_ns() + TIME_SLICE_NS
         count = 0
+        allowances: CopyAllowances = {}
         for message in messages[: max(self.last_seq + 1 - seq, 0)]:
             try:
-                if not self._add(message):
+                if not self._add(message, allowances):
                     self._must_wait = True
                     break
             except RequestError as error:
@@ -363,6 +370,11 @@ class Republisher:
                 break
         return count
 
+    def _skip_removed(self, next_position: int) -> None:
+        if not self.is_replay:  # the server itself reports lost dead letters
+            self._damage.append((self._position, next_position - 1, "a limit or a purge has removed them"))
+        self._position = next_position
+
     def _skip(self, damage: CorruptionError) -> str:
         """Advance the position past corrupted messages, and return "", or the error that prevents that."""
         try:
@@ -373,10 +385,10 @@ class Republisher:
         self._position = next_position
         return ""
 
-    def _add(self, encoded: bytes) -> bool:
+    def _add(self, encoded: bytes, allowances: CopyAllowances) -> bool:
         """Add one message to the pending log entry, with the same checks as a client's publish. Raises RequestError.
 
-        Return False if the message must wait until its channel can be reached.
+        Return False if the message must wait until its channel can be reached, or its room is known.
         """
         try:
             message = MsgProto.FromString(encoded)
@@ -391,7 +403,10 @@ class Republisher:
         _check_name(self.port, name)
         if (local := self.port.destinations.resolve(name, reply, message.data)) is None:
             return False
-        self.port.append(local, reply, message.data)
+        try:
+            self.port.republish(local, reply, message.data, allowances)
+        except NotLoadedError:
+            return False
         if local != name:
             self._outboxes.add(local)
         return True

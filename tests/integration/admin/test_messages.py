@@ -174,3 +174,29 @@ async def test_purge_does_not_take_a_date_without_dashes_for_the_whole_channel(s
     done = await asyncio.to_thread(in_process, *words)
     assert (done.status, done.out) == (1, "")
     assert "allowed: a sequence up to 4, " in done.err
+
+
+@pytest.mark.spec("O1561")
+@pytest.mark.parametrize(
+    ("change", "notice"),
+    [("purge", "messages 2 to 3 are no longer stored"), ("delete", "was recreated")],
+)
+async def test_export_fails_if_messages_are_removed_ahead_of_it(server, client, change, notice):
+    """Each message exceeds a pipe's buffer and fills a reply, so the export waits before it requests the second."""
+    name = f"exported-{change}"
+
+    async def fill():
+        for _ in range(3):
+            await client.publish(name, b"x" * (REPLY_MAX_BYTES * 3 // 4))
+
+    await fill()
+    command = (sys.executable, "-m", "server.admin", "messages", "ls", name, "--from", "1", "--json")
+    export = await asyncio.create_subprocess_exec(
+        *command, "--server", server.url, cwd=REPOSITORY, stdout=subprocess.PIPE, stderr=subprocess.PIPE, limit=1024
+    )
+    await export.stdout.readexactly(100)
+    removed = await asyncio.to_thread(in_process, "channels", change, name, "--yes", STAN_SERVER=server.url)
+    await fill()
+    _, errors = await export.communicate()
+    assert (removed.status, export.returncode) == (0, 1)
+    assert notice in errors.decode()

@@ -2,6 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -24,7 +25,9 @@ def server(tmp_path_factory):
     """A server that accepts operator requests and has a dead-letter channel."""
     file = tmp_path_factory.mktemp("policies") / "stan.conf"
     file.write_text(
-        f'streaming {{ store_limits {{ max_deliveries: {DELIVERIES}, dead_letters: "dead.{{channel}}" }} }}', "utf-8"
+        f'streaming {{ store_limits {{ max_deliveries: {DELIVERIES}, dead_letters: "dead.{{channel}}", '
+        "channels { small: { max_msgs: 10 } } } }",
+        "utf-8",
     )
     with ServerProcess(options=("-allow_data_requests", "-c", str(file))) as running:
         yield running
@@ -70,6 +73,42 @@ def test_dead_letters_are_listed_and_replayed(client: ClientWorker, server: Serv
     again = client.wait_messages("billing", DELIVERIES + 1)[-1]
     assert (again["data"], again["sequence"], again["redelivered"]) == ("poison", 2, False)
     assert in_process("dead-letters", "ls", dead, STAN_SERVER=server.url).err == "stan-admin: no messages\n"
+
+
+@pytest.mark.spec("O1560")
+def test_replay_beyond_the_channels_limit_keeps_the_remaining_dead_letters(server: ServerProcess) -> None:
+    async def prepare() -> None:
+        async with await RawClient.connect(server.url, "worker") as worker:
+            await worker.subscribe("small", durable_name="billing")
+            for seq in range(1, 16):
+                await worker.publish("dead.small", b"%d" % seq, reply=DeadLetter("small", seq).encode())
+
+    asyncio.run(prepare())
+    run = partial(in_process, STAN_SERVER=server.url)
+    done = run("dead-letters", "replay", "dead.small")
+    assert done.status == 1
+    assert "or raise max_msgs; 10 sent back, the rest remain in the dead-letter channel" in done.err
+    stored = [one for name in ("small", "dead.small") for one in run("messages", "ls", name, "--json").document]
+    assert [int(one["data"]) for one in stored] == list(range(1, 16))
+
+    assert run("durables", "rm", "small", "billing", "--yes").status == 0
+    assert run("dead-letters", "replay", "dead.small") == (0, "5 sent back\n", "")
+
+
+@pytest.mark.spec("O1561")
+def test_missing_start_is_an_error_unless_it_stands_for_the_oldest_message(server: ServerProcess) -> None:
+    async def prepare() -> None:
+        async with await RawClient.connect(server.url, "shop") as shop:
+            for _ in range(5):
+                await shop.publish("trimmed", b"x")
+
+    asyncio.run(prepare())
+    run = partial(in_process, STAN_SERVER=server.url)
+    run("channels", "purge", "trimmed", "--to-seq", "3", "--yes")
+    for command in (("messages", "ls", "trimmed"), ("messages", "copy", "trimmed", "trimmed-copy")):
+        assert run(*command).status == run(*command, "--from", "1").status == 0
+        done = run(*command, "--from", "2")
+        assert (done.status, "messages 2 to 3 are no longer stored" in done.err) == (1, True)
 
 
 async def bury(url: str, cluster_id: str, count: int) -> None:

@@ -167,3 +167,12 @@ def test_second_interrupt_exits_without_waiting_for_the_server(asked):
     script += [0, 0]
     with pytest.raises(KeyboardInterrupt):
         run()
+
+
+@pytest.mark.spec("O1561")
+def test_copy_stops_if_its_channel_has_become_shorter(asked, capsys):
+    script, _ = asked
+    script += [answer(4, 5, 9), answer(0, 5, 2)]
+    with pytest.raises(typer.Exit):
+        run()
+    assert 'channel "foo" was recreated before message 9 was reached; 4 up to 4' in capsys.readouterr().err

@@ -311,3 +311,26 @@ def test_copy_continues_when_the_store_has_caught_up_and_frees_disk_space(paused
 
 def test_copy_that_waits_for_disk_space_replies_before_the_command_times_out():
     assert (REQUEST_BUDGET_NS + SPACE_WAIT_NS) / 1e9 < REQUEST_TIMEOUT_S
+
+
+@pytest.mark.spec("O1561")
+@pytest.mark.parametrize(("oldest", "count"), [(5, 3), (6, 2)])
+def test_copy_reports_the_messages_that_are_removed_ahead_of_it(leader: Leader, monkeypatch, oldest, count):
+    monkeypatch.setattr(republishing, "CHUNK_MAX_COUNT", 2)
+    monkeypatch.setattr(republishing, "CHUNKS_IN_FLIGHT_MAX", 1)
+    leader.log.is_applying_at_once = False
+    send(leader, COPY, channel="foo", target="bar")
+    leader.leadership.components.channels.expired[leader.channel("foo").channel_id] = oldest
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    (answer,) = answers(leader)
+    assert answer["result"] == done(count, 6, 5) | {"damage": [[3, oldest - 1, "a limit or a purge has removed them"]]}
+
+
+@pytest.mark.spec("O1561")
+@pytest.mark.parametrize(("first", "missing"), [(1, []), (2, [[2, 3]]), (4, [])])
+def test_copy_reports_a_missing_start_unless_it_is_sequence_1(leader: Leader, first, missing):
+    ask(leader, "change.channels.purge", channel="foo", id=1, first=4)
+    result = ask(leader, COPY, channel="foo", target="bar", first=first)
+    assert (result["count"], [gap[:2] for gap in result["damage"]]) == (2, missing)
