@@ -1,6 +1,13 @@
-"""The data API's requests that reset an online durable. Field names are JSON keys, and never change. Pure."""
+"""The data API's requests that reset online durables. Field names are JSON keys, and never change. Pure."""
 
-from server.protocol.data_api import Number, Reply, Request, Text
+from typing import Annotated, Final
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from server.protocol.data_api import Flag, Number, Reply, Request, Text, allowed
+
+RESETS_MAX: Final = 500
+"""The most durables that one request resets. The event loop waits while their log entry is applied."""
 
 
 class DurableClient(Reply):
@@ -39,3 +46,42 @@ class CloseAndReset(Request[ClosedAndReset]):
     channel: Text
     id: Number
     next: Number
+
+
+class NewPosition(BaseModel):
+    """One durable of a `ResetDurables` request. `offline_since_ns` is as in `ResetDurable`."""
+
+    model_config = ConfigDict(frozen=True, strict=True, extra="forbid", defer_build=True)
+
+    channel: Text
+    id: Number
+    next: Number
+    offline_since_ns: Number | None = None
+
+
+NewPositions = Annotated[
+    list[NewPosition],
+    Field(min_length=1, max_length=RESETS_MAX),
+    allowed(f"1 to {RESETS_MAX} objects with channel, id and next"),
+]
+
+
+class PlanResets(Request[list[ClosedAndReset]]):
+    """Previews a `ResetDurables` request with the same fields."""
+
+    verb = "read.durables.reset_many"
+    durables: NewPositions
+    close_clients: Flag = False
+
+
+class ResetDurables(Request[list[ClosedAndReset]]):
+    """Resets durables on different channels in one log entry, or none of them (O1571). The results are in that order.
+
+    The durables get new IDs, so a repeated request is refused.
+    """
+
+    verb = "change.durables.reset_many"
+    is_idempotent = True
+    durables: NewPositions
+    close_clients: Flag = False
+    """Whether to close the clients of online durables, instead of refusing the request."""

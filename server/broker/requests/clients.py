@@ -9,7 +9,7 @@ connect request can arrive after its connection was registered, or even closed. 
 """
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
@@ -46,7 +46,7 @@ from store.machine.state import Client, Refusal, Result
 logger = logging.getLogger(__name__)
 
 DUPLICATE_PROBE_S: Final = 0.5
-"""Time in which a registered client must reply when another client connects with its ID (B50)."""
+"""Time in which a registered client must reply when another client connects with its ID (B50), or to an operator."""
 
 LATE_CONNECT_S: Final = 5.0
 """The delay before a heartbeat decides whether a close request meant the registered connection or an earlier one with
@@ -168,12 +168,11 @@ class Clients:
 
         self._probing[client_id] = reply
         self.unapplied.contested.add(client_id)
-        self.requests.send(
-            client.heartbeat_inbox,
-            b"",
-            DUPLICATE_PROBE_S,
-            lambda answer: self._probed(client, request, reply, reading, is_answered=answer is not None),
-        )
+        self.probe(client, lambda is_answered: self._probed(client, request, reply, reading, is_answered=is_answered))
+
+    def probe(self, client: Client, done: Callable[[bool], None]) -> None:
+        """Send a heartbeat now. `done` receives whether the client has answered, unless the leadership ends first."""
+        self.requests.send(client.heartbeat_inbox, b"", DUPLICATE_PROBE_S, lambda answer: done(answer is not None))
 
     def note_subscribe(self, client_id: str, inbox: str) -> None:
         """Record that a subscribe request has arrived, so that no later connection inherits it (O1095)."""

@@ -22,6 +22,8 @@ from server.protocol.data_requests import (
     ChannelPage,
     DeleteChannelRequest,
     Deleted,
+    ProbedSubscribers,
+    ProbeSubscribers,
     PurgeChannel,
     Purged,
     ReadChannels,
@@ -42,6 +44,7 @@ def handlers(port: BrokerPort) -> Handlers:
     return {
         ReadChannels: partial(_read, port),
         ReadBacklog: partial(_read_backlog, port),
+        ProbeSubscribers: partial(_probe, port),
         DeleteChannelRequest: partial(_delete, port),
         PurgeChannel: partial(_purge, port),
     }
@@ -61,8 +64,7 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
         pattern = Sublist((name,))
         for number, channel in enumerate(wanted[start:], start):
             yield
-            is_match = channel.name == name or pattern.entry_of(channel.name) is not None
-            if not is_match or channel.channel_id not in port.state.channels_by_id:
+            if not _is_selected(port, channel, name, pattern):
                 continue
             if len(infos) == REPLY_MAX_CHANNELS:
                 done(ChannelPage(channels=infos, is_cut=True))
@@ -82,6 +84,47 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
 
 def _read_backlog(port: BrokerPort, request: ReadBacklog, done: Respond[Backlog]) -> None:
     count_backlog(port, port.admin.channel(request.channel), request.to, done)
+
+
+def _probe(port: BrokerPort, request: ProbeSubscribers, done: Respond[ProbedSubscribers]) -> None:
+    candidates = _candidates(port, request.channel, after=0)
+    subscribers: dict[str, set[bytes]] = {}
+    is_alive: dict[bytes, bool] = {}
+
+    def answered(connection: bytes, count: int, is_answered: bool) -> None:
+        is_alive[connection] = is_answered
+        if len(is_alive) == count:
+            reply()
+
+    def reply() -> None:
+        unresponsive = {connection for connection, is_answered in is_alive.items() if not is_answered}
+        blocked = [name for name, connections in subscribers.items() if not connections <= unresponsive]
+        done(ProbedSubscribers(unresponsive=[one.hex() for one in unresponsive], blocked=blocked[:REPLY_MAX_CHANNELS]))
+
+    def steps() -> Iterator[None]:
+        pattern = Sublist((request.channel,))
+        probed: dict[bytes, Client] = {}
+        for channel in candidates:
+            yield
+            if _is_selected(port, channel, request.channel, pattern):
+                clients = {client.digest: client for client in port.admin.subscribers(channel)}
+                subscribers[channel.name] = set(clients)
+                # A client without pings may only be slow, and would never learn that it was closed.
+                probed |= {connection: client for connection, client in clients.items() if sends_pings(client)}
+
+        if not probed:
+            reply()
+        for connection, client in probed.items():
+            port.admin.probe(client, partial(answered, connection, len(probed)))
+            yield
+
+    port.shell.schedule_in_slices(steps())
+
+
+def _is_selected(port: BrokerPort, channel: Channel, name: str, pattern: Sublist) -> bool:
+    """Return whether the channel still exists, and matches `name`, which `pattern` holds."""
+    is_match = channel.name == name or pattern.entry_of(channel.name) is not None
+    return is_match and channel.channel_id in port.state.channels_by_id
 
 
 def _candidates(port: BrokerPort, name: str, *, after: int) -> list[Channel]:
@@ -148,6 +191,7 @@ def _delete(port: BrokerPort, request: DeleteChannelRequest, done: Respond[Delet
         return
     count = len(channel.subscription_ids) + channel.offline_groups
     closed: list[Client] = []
+    unresponsive = set(request.unresponsive or ())
 
     def reply() -> Deleted:
         without_pings = sum(not sends_pings(client) for client in closed)
@@ -158,7 +202,8 @@ def _delete(port: BrokerPort, request: DeleteChannelRequest, done: Respond[Delet
         request.last,
         replying(done, reply),
         request.requester,
-        closed=closed if request.close_clients else None,
+        closed=closed if request.close_clients or unresponsive else None,
+        may_close=lambda client: request.close_clients or client.digest.hex() in unresponsive,
     )
 
 

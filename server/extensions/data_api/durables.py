@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from server.broker.requests.administration import Durable
+from server.broker.requests.administration import Durable, users_of
 from server.errors import RequestError
 from server.extensions.data_api.clients import sends_pings
 from server.extensions.durable_position import offline_since_ns
@@ -26,7 +26,15 @@ from server.protocol.data_requests import (
     Repositioned,
     ResetDurable,
 )
-from server.protocol.durable_requests import CloseAndReset, ClosedAndReset, DurableClient, ReadDurableClients
+from server.protocol.durable_requests import (
+    CloseAndReset,
+    ClosedAndReset,
+    DurableClient,
+    NewPosition,
+    PlanResets,
+    ReadDurableClients,
+    ResetDurables,
+)
 from server.protocol.stan_pb2 import SubscriptionRequest
 from store.machine.state import Channel, QueueGroup, Refusal, Subscription
 
@@ -41,6 +49,8 @@ def handlers(port: BrokerPort) -> Handlers:
         ResetDurable: partial(_reset, port),
         ReadDurableClients: partial(_read_clients, port),
         CloseAndReset: partial(_close_and_reset, port),
+        PlanResets: partial(_reset_many, port),
+        ResetDurables: partial(_reset_many, port),
         # The JetStream extension replaces these two, if it runs.
         FindConsumerPosition: partial(_roll_back, port),
         MoveDurableBack: partial(_roll_back, port),
@@ -161,14 +171,14 @@ def _read_clients(port: BrokerPort, request: ReadDurableClients, done: Respond[l
     done(_clients_of(port, _existing(port.admin.durable(request.channel, request.id), request.id)))
 
 
-def _clients_of(port: BrokerPort, durable: Durable) -> list[DurableClient]:
+def _clients_of(port: BrokerPort, *durables: Durable) -> list[DurableClient]:
     return [
         DurableClient(
             client=client.client_id,
             other_subscriptions=others,
             sends_pings=sends_pings(client),
         )
-        for client, others in port.admin.clients_to_close(durable)
+        for client, others in port.admin.clients_to_close(*durables)
     ]
 
 
@@ -215,6 +225,47 @@ def _close_and_reset(port: BrokerPort, request: CloseAndReset, done: Respond[Clo
     )
 
 
+def _reset_many(port: BrokerPort, request: PlanResets | ResetDurables, done: Respond[list[ClosedAndReset]]) -> None:
+    if port.options.partitioning:  # every server receives this request, and each counts its own IDs
+        raise RequestError("with partitioning, reset each channel by its name", field="durables", value="")
+    names = [position.channel for position in request.durables]
+    if len(set(names)) < len(names):
+        raise InvalidValueError("durables", names, "each channel once")
+
+    starts = [_checked_start(port, position, closes=request.close_clients) for position in request.durables]
+    clients = {one.client: one for one in _clients_of(port, *(durable for durable, _ in starts))}
+    closed = [
+        list({one.client_id: clients[one.client_id] for one in users_of(durable)}.values()) for durable, _ in starts
+    ]
+
+    def results(sequences: list[int]) -> list[ClosedAndReset]:
+        return [ClosedAndReset(next=seq, closed=its) for seq, its in zip(sequences, closed, strict=True)]
+
+    if isinstance(request, PlanResets):
+        done(results([position.next for position in request.durables]))
+    else:
+        port.admin.reset_durables(
+            starts,
+            request.requester,
+            lambda seqs: done(seqs if isinstance(seqs, Refusal) else Committed(results(seqs))),
+        )
+
+
+def _checked_start(port: BrokerPort, position: NewPosition, *, closes: bool) -> tuple[Durable, SubscriptionRequest]:
+    """Return one of several durables to reset, and its start. Raises a RequestError that names the channel."""
+    try:
+        start = _start_at(port.admin.channel(position.channel), "next", position.next)
+        found = port.admin.durable(position.channel, position.id) if closes else _find_unchanged(port, position)
+        durable = _existing(found, position.id)
+        port.admin.require_settled(durable)
+    except RequestError as error:
+        text = f"channel {format_value(position.channel)}: {error.wire_text}"
+        raise RequestError(text, field="channel", value=position.channel) from None
+    if durable.moved is not None:
+        raise InvalidValueError("channel", position.channel, "a channel whose durable has not moved to JetStream")
+    return durable, start
+
+
 def _roll_back(
     port: BrokerPort, request: FindConsumerPosition | MoveDurableBack, done: Respond[ConsumerPosition]
 ) -> None:
@@ -228,7 +279,7 @@ def _start_at(channel: Channel, field: str, value: int) -> SubscriptionRequest:
     return SubscriptionRequest(startPosition=stan_pb2.SequenceStart, startSequence=value)
 
 
-def _find_unchanged(port: BrokerPort, request: RemoveDurable | ResetDurable) -> Durable | None:
+def _find_unchanged(port: BrokerPort, request: RemoveDurable | ResetDurable | NewPosition) -> Durable | None:
     """Return the offline durable that the request identifies, or None if it does not exist.
 
     Raises RequestError if the durable is online, or has been used since the operator looked at it.

@@ -114,3 +114,86 @@ def test_work_queue_keeps_the_replayed_messages(kind):
         publisher.publish("foo")
         assert [one.error for one in leader.pub_acks()] == [responses.FULL_CHANNEL] * 2
         assert resumed(leader, kind) == [1, 2, 3, 4, 5]
+
+
+# ---- several channels
+
+RESET_MANY = "change.durables.reset_many"
+CHANNELS = ("a", "b", "c")
+
+
+def service(leader, kind):
+    """Return a client that has received 3 messages on each channel, and the positions that replay the last two."""
+    me = leader.client()
+    positions = []
+    for name in CHANNELS:
+        me.subscribe(name, f"in.{name}", **kind)
+        me.publish(name, 3)
+        (found,) = ask(leader, "read.durables", channel=name, durable="d")
+        positions.append({"channel": name, "id": found["id"], "next": 2})
+    leader.loop.move(0.1)
+    leader.take()
+    return me, positions
+
+
+@pytest.mark.spec("O1571")
+@both_kinds
+@pytest.mark.parametrize("offline", ["", "a", "c", "abc"])
+@pytest.mark.parametrize("is_work_queue", [False, True])
+def test_one_entry_resets_the_durables_of_all_channels(kind, offline, is_work_queue):
+    limits = StoreLimits(refuse_when_full=is_work_queue, max_msgs=5)
+    with leading(allow_data_requests=True, limits=limits) as leader:
+        me, positions = service(leader, kind)
+        for name in offline:
+            me.end("subclose", name, f"in.{name}")
+        if offline == "abc":
+            leader.feed(me.close_bytes())
+        me_closed = [{"client": "me", "other_subscriptions": 0, "sends_pings": False}]
+        expected = [{"next": 2, "closed": [] if name in offline else me_closed} for name in CHANNELS]
+        entries = len(leader.log.applied)
+        assert ask(leader, "read.durables.reset_many", durables=positions, close_clients=True) == expected
+        assert len(leader.log.applied) == entries
+        assert ask(leader, RESET_MANY, durables=positions, close_clients=True) == expected
+        assert len(leader.log.applied) == entries + 1
+        assert leader.store.state.clients == {}
+
+        me = leader.client()
+        for name in CHANNELS:
+            me.subscribe(name, f"back.{name}", **kind, start=pb.NewOnly)
+            assert leader.seqs(f"back.{name}") == [2, 3]
+        assert "reset in the meantime" in refusal(leader, RESET_MANY, durables=positions, close_clients=True)
+
+
+@pytest.mark.spec("O1571")
+@both_kinds
+def test_one_refused_durable_leaves_all_channels_and_clients_unchanged(leader, kind):
+    _, positions = service(leader, kind)
+    entries = len(leader.log.applied)
+    for last, error in (
+        ({"next": 5}, 'channel "c": next cannot be 5'),
+        ({"id": 99}, 'channel "c": the durable was removed'),
+        (positions[0], "each channel once"),
+        ({"to": 1}, "1 to 500 objects"),
+    ):
+        durables = [*positions[:2], positions[2] | last]
+        assert error in refusal(leader, RESET_MANY, durables=durables, close_clients=True)
+    assert "is online" in refusal(leader, RESET_MANY, durables=positions)
+    assert "1 to 500 objects" in refusal(leader, RESET_MANY, durables=[])
+    assert len(leader.log.applied) == entries
+    assert list(leader.store.state.clients) == ["me"]
+
+
+@pytest.mark.spec("O1571")
+@both_kinds
+@pytest.mark.parametrize("committed", [0, 1])
+def test_leader_change_resets_all_channels_or_none(leader, kind, committed):
+    _, positions = service(leader, kind)
+    leader.log.is_applying_at_once = False
+    send(leader, RESET_MANY, durables=positions, close_clients=True)
+    leader.lose(committed=committed)
+    leader.log.is_applying_at_once = True
+    leader.regain()
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN, "code": "outcome_unknown"}]
+    for position in positions:
+        (found,) = ask(leader, "read.durables", channel=position["channel"], durable="d")
+        assert (found["id"] != position["id"]) == committed
