@@ -32,7 +32,10 @@ lazy from store.sql.libpq import connection_arguments
 
 from .nats_check import nats_config_error
 
-_ADMISSION_KEYS: Final = ("authorization", "accounts", "no_auth_user", "tls", "allow_non_tls")
+_ADMISSION_KEYS: Final = (
+    "authorization", "accounts", "no_auth_user", "tls", "allow_non_tls",
+    "system_account", "system", "no_system_account", "no_system", "no_sys_acc",
+)  # fmt: skip
 """The settings of nats-server that decide whether a client may connect."""
 
 _REMOTE_ADMISSION_KEYS: Final = (*OPERATOR_KEYS, "auth_callout", "ocsp_peer")
@@ -43,17 +46,33 @@ _LOGIN_ADVICE: Final = (
     " `streaming.tls.client_cert` and `client_key`"
 )
 
+_LOGIN_FIELDS: Final = ("nats_urls", "user", "password", "token", "credentials", "nkey_seed_file", "client_tls")
 
-def start_error(options: Options) -> str:
-    """Return the reason why the server would not start, or "". This blocks while it runs nats-server."""
+
+def start_error(options: Options, *, runs_nats: bool = True) -> str:
+    """Return the reason why the server would not start, or "". This blocks while it runs nats-server.
+
+    Raises OSError or TimeoutExpired if the check itself fails.
+    """
     try:
         check_directory(options)
         _check_cluster_id(options)
-        if options.nats_urls:
+        if options.nats_urls or not runs_nats:
             return ""
         return nats_config_error(options) or jetstream_routes.startup_error(options) or _login_error(options)
-    except (ChildError, ConfigError, IdentityError, OSError, subprocess.TimeoutExpired) as error:
+    except (ChildError, ConfigError, IdentityError) as error:
         return str(error)
+
+
+def restart_error(options: Options, started: Options) -> str:
+    """Return why a server that has started with `started` would not start with `options`, or "" if that is unknown."""
+    # Another nats-server may not fit into a small container, so it runs only if its verdict can have changed.
+    has_same_login = all(getattr(options, name) == getattr(started, name) for name in _LOGIN_FIELDS)
+    is_proven = has_same_login and child_config(options) == child_config(started)
+    try:
+        return secrets_error(options) or start_error(options, runs_nats=not is_proven)
+    except OSError, subprocess.TimeoutExpired:  # a busy machine must not keep the operator from revoking a user
+        return ""
 
 
 def secrets_error(options: Options) -> str:

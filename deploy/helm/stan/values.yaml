@@ -158,7 +158,7 @@ backup:
   claimName: ""
   # The schedule of the CronJob, such as "0 3 * * *". If empty, there is no CronJob.
   schedule: ""
-  # The number of backups to keep, besides the last one of each earlier store.
+  # The number of backups to keep. Those of earlier stores stay until you delete them.
   keep: 7
   # A backup omits the embedded JetStream's streams and consumers, and fails if a restore would lose any. Set this once you
   # back them up separately. See docs/operate/jetstream/storage.md.

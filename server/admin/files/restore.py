@@ -50,7 +50,8 @@ def restore(  # noqa: PLR0913, PLR0917  options of a command
         fail("--node-id and --log-path require --clustered")
     if last_match:
         matches = sorted(glob.glob(str(file)))  # noqa: PTH207  the pattern may be absolute
-        check_last_match(matches)
+        if matches != [str(file)]:  # the Kubernetes Jobs pass this option with a plain name too
+            check_last_match(matches)
         file = Path(matches[-1]) if matches else file
         typer.echo(clean(f"Restoring {file}"), err=True)
     node = Clustered(node_id=node_id, log_path=log_path) if clustered else None

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,6 +12,8 @@ from server.config.units import quote
 from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
 from server.nats.lines import hpub_head
 from server.nats.link import Link, new_inbox
+
+logger = logging.getLogger(__name__)
 
 TRACES_SINCE: Final = (2, 11)
 """The first version of NATS that traces messages. An older one would deliver a trace-only message."""
@@ -32,6 +35,10 @@ class Embedded:
         A stream on that subject would store the messages of core NATS applications, and reply to their requests.
         """
         if jetstream.link.connection.version < TRACES_SINCE:
+            logger.warning(
+                "NATS before 2.11 cannot show whether core NATS clients use %s. If they do, set jetstream.prefix",
+                quote(subject),
+            )
             return
         try:
             subscriptions = await _receiving_subscriptions(jetstream.link, subject)

@@ -80,6 +80,14 @@ def test_only_the_reload_that_introduces_a_change_for_a_restart_fails(tmp_path: 
 
 
 @pytest.mark.spec("O622")
+def test_check_accepts_anonymous_clients_beside_a_system_account(tmp_path: Path) -> None:
+    config = tmp_path / "stan.conf"
+    config.write_text("accounts { SYS { users: [{ user: admin, password: x }] } }\nsystem_account: SYS")
+    status, output = exit_status([*INTERPRETER, "-c", str(config), "-t"])
+    assert status == 0, output
+
+
+@pytest.mark.spec("O622")
 def test_check_and_reload_fail_if_the_next_start_would(tmp_path: Path, capfd: Capture) -> None:
     config = tmp_path / "stan.conf"
     single = 'authorization { user: shop, password: "one" }\n'

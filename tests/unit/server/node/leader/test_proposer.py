@@ -331,7 +331,8 @@ def test_queued_full_batches_get_not_leader_when_leadership_ends(leader):
         assert leader.answer(f"r.sub.in{number}", pb.SubscriptionResponse).error == responses.NOT_LEADER
 
 
-def test_requests_count_towards_the_batch_size_limit(leader):
+def test_requests_count_towards_the_batch_size_limit(leader, monkeypatch):
+    monkeypatch.setattr("server.protocol.names.ID_MAX_BYTES", MIB)  # so that a few requests fill a batch
     leader.log.is_applying_at_once = False
     leader.feed(StanClient(leader, "first").connect_bytes())
     for number in range(6):
