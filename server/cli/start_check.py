@@ -13,7 +13,6 @@ from typing import Final
 lazy from psycopg import OperationalError
 
 from raft.errors import RaftError
-from raft.journal.identity import read_identity
 from server.config import jetstream_routes
 from server.config.model import Options
 from server.config.nats_tree import OPERATOR_KEYS
@@ -26,8 +25,9 @@ from server.nats.embedded.command import LOOPBACK, ChildConfig, has_key
 from server.nats.embedded.starting import EarlyChild
 from server.node.component_options import child_config, jetstream_security, security
 from server.node.stream_storage import check_directory
-from server.storage.directory.location import find_data_paths
 from store.errors import IdentityError, StoreError
+lazy from raft.journal.identity import read_identity
+lazy from server.storage.directory.location import find_data_paths
 lazy from store.sql.libpq import connection_arguments
 
 from .nats_check import nats_config_error

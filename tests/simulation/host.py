@@ -147,6 +147,7 @@ class Process(Server):
             server_id=f"{host.node_id}-{loop.number}",
             shutdown=shutdown,
             reloader=SimpleNamespace(
+                awaiting_restart={},
                 unknown_limits=(),
                 options=options,
                 stream_storage=StreamStorage(),

@@ -137,7 +137,7 @@ def test_root_writes_only_what_the_servers_user_may_write(tmp_path, others, monk
         os.chown(path, 0, -1)
         return source
 
-    monkeypatch.setattr(backup_source, "find_source", change_after_the_check)
+    monkeypatch.setattr("server.admin.files.backup.find_source", change_after_the_check)
     line = f"{tmp_path}/orders.backup --yes --server local://{others.pid}"
     try:
         done = backup(line)

@@ -153,6 +153,7 @@ def test_dead_letters_that_are_due_together_are_divided_among_entries_with_their
 
 
 def test_clients_with_long_ids_that_time_out_together_are_divided_among_entries(monkeypatch):
+    monkeypatch.setattr("server.protocol.names.ID_MAX_BYTES", MIB)  # an earlier release may have stored such IDs
     size, count = MIB - 1024, 12
     with leading() as leader:
         for number in range(count):

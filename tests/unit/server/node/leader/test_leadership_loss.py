@@ -109,7 +109,7 @@ def test_every_batched_publish_is_refused_with_its_own_guid_when_leadership_ends
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("bar")
-    odd = ["g\r\nPUB x 0\r\n", "g" * 127, "g" * 128, "g" * 20_000, "é" * 70]
+    odd = ["g\r\nPUB x 0\r\n", "g" * 127, "g" * 128, "g" * 1024, "é" * 70]
     leader.feed(
         b"".join(me.publish_bytes("foo", guid=f"run{i:04d}") for i in range(500))
         + b"".join(me.publish_bytes("foo", guid=one, reply=f"odd.{i}") for i, one in enumerate(odd))
