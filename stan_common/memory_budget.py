@@ -22,7 +22,7 @@ LIMIT_VARIABLE: Final = "NATS_STREAMING_MEMORY_LIMIT"
 IDLE_BYTES: Final = 56 * MIB
 """The memory that the server and the embedded nats-server need before they buffer anything."""
 
-LIMIT_MIN_BYTES: Final = 64 * MIB
+LIMIT_MIN_BYTES: Final = 72 * MIB
 """The lowest limit under which the server is known to carry light traffic."""
 
 BUDGET_MAX_BYTES: Final = 1024 * MIB - IDLE_BYTES
