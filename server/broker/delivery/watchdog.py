@@ -102,8 +102,6 @@ class Watchdog:
                 online_since_ns = next(iter(dispatcher.subscribers.values())).subscribed_ns
                 ages.sample(window, pending, dispatcher.extensions, online_since_ns, self.shell.monotonic_ns())
                 dispatcher.redelivery.review_promises()
-                if dispatcher.oversized:
-                    dispatcher.review_oversized()
             yield
 
     def _forget_removed(self) -> None:
@@ -120,6 +118,8 @@ class Watchdog:
         pending, stalled, waiting = self._sums
         holding = []
         for dispatcher in seen:
+            if dispatcher.oversized:  # also if nothing is held, because a late ack does not end the wait
+                dispatcher.review_oversized()
             held, full = dispatcher.statistics()
             if held:
                 holding.append(dispatcher)

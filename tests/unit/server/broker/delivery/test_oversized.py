@@ -116,3 +116,20 @@ def test_a_durable_that_resumes_still_waits(names, limits):
         set_max_payload(leader, MAX_PAYLOAD)
         leader.loop.move(1)
         assert leader.seqs("in") == ["2r1", 3]
+
+
+@pytest.mark.spec("B97")
+@pytest.mark.parametrize("names", CONSUMERS)
+def test_delivery_resumes_after_a_late_ack_of_the_oversized_message(names):
+    with leading(hb_interval_ns=NEVER_NS) as leader:
+        me = with_large_second_message(leader)
+        response = me.subscribe("foo", "in", ack_wait_s=5, **names)
+        assert leader.seqs("in") == [1, 2, 3]
+        me.ack(response, 1, 3)
+        set_max_payload(leader, 800)
+        leader.loop.move(6)
+
+        me.ack(response, 2)
+        me.publish("foo")
+        leader.loop.move(4)
+        assert leader.seqs("in") == [4]
