@@ -46,8 +46,8 @@ def heartbeats(leader, client_id="me"):
 
 
 def timers(leader):
-    """The number of timers apart from those of the watchdog and the publish rates, which always run."""
-    return len(leader.loop.timers()) - 2 * leader.leadership.is_serving
+    """The number of timers apart from those of the watchdog, the publish rates and the limits, which always run."""
+    return len(leader.loop.timers()) - 3 * leader.leadership.is_serving
 
 
 def beat(leader, seconds, *, answers=True, step_s=0.1):
