@@ -137,7 +137,8 @@ async def test_expired_messages_are_neither_mirrored_nor_copied_during_their_rem
     age_ns = fill(host.directory / "data", contents).age_ns(expired / contents.count)
     options = configure(tmp_path / "stan.conf", [], jetstream=f'mirror: ["{channel}"]')
     with host.throttled(0, 100, reads_only=True), rebooted(host, contents, *options, "-ma", f"{age_ns}ns") as server:
-        await admin("messages", "copy", channel, "copy", "--from", expired - 5, "--yes", "--server", server.url)
+        copy = ("messages", "copy", channel, "copy", "--from", expired - 5, "--yes", "--server", server.url)
+        assert f"messages {expired - 5} to {expired} are no longer stored" in await admin(*copy, status=1)
         mirrored = await stream_of(server.url, channel.replace(".", "-"), contents.count)
         async with await RawClient.connect(server.url, "reader") as client:
             last_copy = await (await client.subscribe("copy", start=pb.LastReceived)).next(timeout_s=DEADLINE_S)
