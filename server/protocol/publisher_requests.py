@@ -49,6 +49,6 @@ class MovePublishers(Request[PublishersMove]):
     force: Flag = False
     """With `back`, whether to open the channel without checking the stream. JetStream need not be reachable then."""
     accept_loss: Flag = False
-    """Whether to move although the channel or the stream has no room for the messages that it lacks."""
+    """Whether to move although the stream guarantees less than the channel, or messages would be lost."""
     accept_drops: Flag = False
-    """Whether to move a `refuse_when_full` channel, although a full stream drops its oldest messages."""
+    """Ignored. The `stan-admin` of release 0.16.0 always sends it."""

@@ -32,6 +32,10 @@ MUST_BIND: Final = (
     " policy and start sequence"
 )
 BIND_CALLS: Final = "To bind, call Consumer() in Go, consumers.get() in Node or pull_subscribe_bind() in Python"
+DROP_HEADERS: Final = (
+    "Before it forwards a mirrored message to another stream, it must drop the Nats- headers, such as"
+    " Nats-Expected-Last-Sequence: JetStream would refuse that copy, or never store it"
+)
 
 CHANNEL_PLACEHOLDER: Final = "{channel}"
 
@@ -44,9 +48,7 @@ class MoveDurableOptions:
     consumer: str | None
     deliver_subject: str | None
     max_ack_pending: int | None
-    keep: bool
     accept_loss: bool
-    accept_drops: bool
     adopt: bool
     replace: bool
     owner: str | None
@@ -119,8 +121,7 @@ class Move:
         assert self.plan is not None
         if not self.plan.existed:  # an offline durable still counts pending messages that the channel has removed
             document["unacked"] = min(self.durable.unacked, self.plan.pending)
-        document |= self.plan.document("unique_name", "declarable", "compared", "marks")
-        return document | {"keep": self.options.keep}
+        return document | self.plan.document("unique_name", "declarable", "compared", "marks")
 
 
 def move_one(
@@ -157,7 +158,7 @@ def move_all(address: ClusterAddress, options: MoveDurableOptions, *, yes: bool,
         run_linked(address, lambda data: wait_for_earlier_removals(data, options.channel))
         moves = run_linked(address, lambda data: _prepare_all(data, options, dry_run=dry_run))
     planned = [(move, move.plan) for move in moves if move.plan is not None]
-    prompts = not dry_run and not yes and needs_confirmation(options)
+    prompts = not dry_run and not yes
     for move in moves:
         if move.plan is None:
             _print_error(move)
@@ -214,12 +215,6 @@ async def _run_all(
                 print(clean(f"{move.subject}: {describe_consumer(result, plan)}"), flush=True)
 
 
-def needs_confirmation(options: MoveDurableOptions) -> bool:
-    """Return whether to prompt. Scripts pass --keep without --yes, so it prompts only for what cannot be undone."""
-    is_irreversible = options.accept_loss or options.replace
-    return is_irreversible or not options.keep
-
-
 def _confirm(
     address: ClusterAddress,
     options: MoveDurableOptions,
@@ -228,10 +223,9 @@ def _confirm(
     *,
     yes: bool,
 ) -> str | None:
-    """Prompt if necessary, as `confirm_for` does, and return the cluster group in which the IDs are valid."""
+    """Prompt as `confirm_for` does, and return the cluster group in which the IDs are valid."""
     shown = [(options.channel, move.durable) for move, _ in planned]
-    question = f"{effect}. Continue?"
-    return confirm_for(address, shown, options.owner, question, yes=yes or not needs_confirmation(options))
+    return confirm_for(address, shown, options.owner, f"{effect}. Continue?", yes=yes)
 
 
 def _effect(move: Move, plan: ConsumerPlan) -> str:
@@ -290,9 +284,9 @@ def _print_notes(plan: ConsumerPlan) -> None:
 
 
 def usage_note(result: ConsumerInfo, plan: ConsumerPlan) -> str:
-    """Return how the new application must attach to its consumer."""
+    """Return how the new application must attach to its consumer, and treat its messages."""
     calls = "" if plan.deliver_subject else f". {BIND_CALLS}"
-    return f"{MAY_DECLARE if result.declarable else MUST_BIND}{calls}"
+    return f"{MAY_DECLARE if result.declarable else MUST_BIND}{calls}. {DROP_HEADERS}"
 
 
 def _print_usage(result: ConsumerInfo, plan: ConsumerPlan) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated
 
@@ -15,7 +15,6 @@ from server.admin.access.data_requests import DataLink, find_servers, run_linked
 from server.admin.jetstream.progress_rows import (
     DONE,
     ERROR,
-    NO_MAX_BYTES,
     Commands,
     Listing,
     Row,
@@ -47,7 +46,7 @@ def progress(
     ] = None,
     accept_loss: Annotated[
         bool,
-        typer.Option("--accept-loss", help="Only warn of the messages that mirrors, sources and consumers have lost."),
+        typer.Option("--accept-loss", help="Only warn of lost messages, and of weaker streams and consumers."),
     ] = False,
     groups: Groups = "",
     partitions: Annotated[
@@ -201,24 +200,12 @@ async def read_listing(data: DataLink, server: ServerInfo) -> Listing:
 
 def render(report: MigrationReport, *, is_all: bool) -> Group:
     rows = [row for row in report.rows if is_all or row.state != DONE]
-    lines = list(_warnings(report.rows, is_all=is_all))
+    lines = [f"warning: {_name(row)}: {warning}" for row in report.rows for warning in row.warnings]
     lines += (_total(report, "channel"), _total(report, "durable"), counted(report.client_count, "STAN client"))
     lines.append("It is safe to finish the migration." if report.is_finished else "The migration is not finished.")
 
     parts: list[RenderableType] = [table(rows), ""] if rows else []
     return Group(*parts, *(Text(clean(line)) for line in lines))
-
-
-def _warnings(rows: Sequence[Row], *, is_all: bool) -> Iterator[str]:
-    """Yield a line for each warning. Most streams lack `max_bytes`, so that has only one line unless `is_all`."""
-    unlimited = [row for row in rows if NO_MAX_BYTES in row.warnings]
-    is_summed_up = len(unlimited) > 1 and not is_all
-    if is_summed_up:
-        yield f"warning: {_name(unlimited[0])} and {len(unlimited) - 1:,} more (see --all): {NO_MAX_BYTES}"
-    for row in rows:
-        for warning in row.warnings:
-            if warning != NO_MAX_BYTES or not is_summed_up:
-                yield f"warning: {_name(row)}: {warning}"
 
 
 def _name(row: Row) -> str:

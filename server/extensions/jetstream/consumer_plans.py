@@ -193,8 +193,6 @@ def delivery_settings(
                 f"max_ack_pending is {max_ack_pending}, because only one queue member is on record."
                 " It limits all workers together: for several, pass --max-ack-pending"
             )
-    if limits.refuse_when_full:
-        notes.append("refuse_when_full does not protect the consumer: a full stream drops unacknowledged messages")
     if limits.single_active and isinstance(durable, QueueGroup):
         notes.append("the consumer has no single active member: to keep the order, pass --max-ack-pending 1")
     max_deliver = limits.max_deliveries or -1

@@ -4,8 +4,8 @@ The reader uses an ephemeral pull consumer without acks. Pull requests are the f
 they need only the `$JS.API` subjects, so they work across domains and account imports. NATS can drop messages when a
 route or a leaf connection breaks, so every message and heartbeat must continue the consumer's own sequence.
 
-JetStream refuses such a consumer on a work-queue stream. On an interest stream, a delivery counts as an ack, so a
-message that no other consumer needs cannot be read a second time.
+JetStream refuses such a consumer on a work-queue stream, and on a replicated interest stream. On another interest
+stream, a delivery counts as an ack, so a message that no other consumer needs cannot be read a second time.
 """
 
 import asyncio
@@ -35,8 +35,8 @@ SILENCE_MAX_S: Final = 3.0
 ATTEMPTS_MAX: Final = 4
 """How many consumers in a row may fail without delivering a message before reading a stream is given up."""
 
-WORK_QUEUE_NEEDS_ACKS: Final = (10084, 10098)
-"""JetStream's error codes for a consumer without acks on a work-queue stream."""
+REFUSING_POLICIES: Final = {10084: "workqueue", 10098: "workqueue", 10134: "interest"}
+"""The retention policy behind each error code with which JetStream refuses a consumer without acks and replicas."""
 
 SHORT_FORM_TOKENS: Final = 9
 """Number of tokens in the short form of an ack subject. The long form adds a domain and an account at the front."""
@@ -261,9 +261,9 @@ async def open_consumer(
     try:
         created = await jetstream.request(f"CONSUMER.CREATE.{stream}", stream_name=stream, config=config)
     except JetStreamError as error:
-        if error.code not in WORK_QUEUE_NEEDS_ACKS:
+        if (policy := REFUSING_POLICIES.get(error.code)) is None:
             raise
-        text = 'the stream has the retention policy "workqueue", so reading would remove its messages: use "limits"'
+        text = f'the stream has the retention policy "{policy}", so reading would remove its messages: use "limits"'
         raise JetStreamError(text, error.code) from error
     batch_max = 1 if is_probe else min(created["config"].get("max_batch") or PULL_MAX, PULL_MAX)
     deliveries = Deliveries(created["num_pending"], batch_max)

@@ -14,7 +14,7 @@ from tests.support.commands.admin_process import in_process
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        ("d --back --keep --accept-loss", "--back cannot be combined with --keep or --accept-loss"),
+        ("d --back --adopt --accept-loss", "--back cannot be combined with --accept-loss or --adopt"),
         ("d --force", "--force needs --back"),
         ("d --adopt --replace", "mutually exclusive"),
         ("--all --replace", "--all cannot be combined with --replace"),

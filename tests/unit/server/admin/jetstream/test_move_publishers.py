@@ -18,8 +18,8 @@ from tests.support.commands.admin_process import in_process
 
 pytestmark = pytest.mark.spec("O1363")
 
-FORWARD = MoveOptions(back=False, force=False, accept_loss=False, accept_drops=False)
-BACK = MoveOptions(back=True, force=True, accept_loss=False, accept_drops=False)
+FORWARD = MoveOptions(back=False, force=False, accept_loss=False)
+BACK = MoveOptions(back=True, force=True, accept_loss=False)
 MINUTE_NS = 60 * 10**9
 
 
@@ -36,7 +36,7 @@ def cluster(monkeypatch):
         fields = {"is_partitioned": True, "known_groups": [], "has_jetstream": True}
         return [ServerInfo(name=name, group=name, **fields) for name in ("eu", "us")], cluster.silent
 
-    async def request(request):
+    async def request(request, owner=None):
         if request.verb == "read.server.names":
             return NamePage(names=cluster.outboxes if request.server == "us" else [], after=0)
         if request.verb == "read.dead_letters.settings":
@@ -102,7 +102,7 @@ def test_move_continues_through_an_election(monkeypatch):
 
 
 def test_timeout_names_the_cause_and_both_ways_out(capsys):
-    async def request(_request):
+    async def request(_request, owner=None):
         await asyncio.sleep(3)
         return state(phase="closed", trouble="JetStream is unreachable")
 

@@ -96,7 +96,7 @@ def test_state_lag_and_next_step_of_a_durable(fields, expected):
 
 def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
     channels = [channel(), channel(name="_STAN.outbox.eu.b", messages=0)]
-    found = rows(channels, [durable(**MOVED, dropped=4)], [copy(**SOURCE, lacks_max_bytes=True)])
+    found = rows(channels, [durable(**MOVED, dropped=4)], [copy(**SOURCE, warning="weak")])
     found = with_accepted_losses(found)
     assert [(row.blocks, len(row.warnings)) for row in found] == [(False, 1), (False, 1)]
 
@@ -104,12 +104,13 @@ def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
     assert (row.blocks, row.note) == (True, '3 STAN clients: "x" and 2 more')
 
 
-@pytest.mark.parametrize(("is_all", "count"), [(False, 1), (True, 3)])
-def test_streams_without_max_bytes_share_one_line_by_default(is_all, count):
-    statuses = [copy(**SOURCE, channel=name, lacks_max_bytes=True) for name in "abc"]
-    found = rows([channel(name=name) for name in "abc"], statuses=statuses)
-    texts = map(str, progress.render(MigrationReport(found, 0, []), is_all=is_all).renderables)
-    assert sum(text.startswith("warning: ") for text in texts) == count
+@pytest.mark.spec("O1641")
+def test_weaker_stream_or_consumer_blocks_until_that_is_accepted():
+    weak = durable(**MOVED, problem_kind="consumer_differs", problem="it expires")
+    found = rows([channel()], [weak], [copy(**SOURCE, warning="one replica")])
+    assert [(row.state, "--accept-loss" in row.note) for row in found] == [("weaker", True)] * 2
+    accepted = with_accepted_losses(found)
+    assert [(row.state, row.warnings) for row in accepted] == [("done", ("one replica",)), ("done", ("it expires",))]
 
 
 def test_channels_that_no_listing_has_are_not_overlooked():
@@ -148,21 +149,9 @@ def test_leave_names_the_backlog_that_it_abandons():
 
 
 @pytest.mark.spec("O1406")
-def test_command_that_accepts_drops_says_so():
-    _, row = rows([channel(refuse_when_full=True)], [durable(is_online=True)], [copy()])
-    assert row.next == f"{MOVE} --accept-drops"
-    assert all(text in row.note for text in ("stop the old application", "drops its oldest jobs"))
-
-    _, row = rows([channel(refuse_when_full=True)], [durable(**MOVED, problem_kind="consumer_missing")], [copy()])
-    assert row.next == MOVE
-
-
-@pytest.mark.spec("O1406")
-def test_kept_jobs_and_dead_letters_are_warnings():
-    found = rows([channel(**DEAD)], [durable(**MOVED, keeps_jobs=True)], [copy()])
-    (letters,), (jobs,) = (row.warnings for row in found)
+def test_dead_letters_are_a_warning():
+    (letters,) = rows([channel(**DEAD)], statuses=[copy()])[0].warnings
     assert ("5 dead letters" in letters, "`stan-admin dead-letters replay a`" in letters) == (True, True)
-    assert f"`{MOVE} --accept-drops`" in jobs
     assert not rows([channel(**DEAD, messages=0)], statuses=[copy()])[0].warnings
 
 

@@ -187,6 +187,5 @@ def test_invalid_deliver_subject_is_refused(subject):
 
 def test_work_queue_settings_that_the_consumer_lacks_are_named():
     limits = EffectiveLimits(0, 1, 0, 0, 0, refuse_when_full=True, single_active=True)
-    _, (full, order) = delivery_settings(group(), limits, 5, is_prepared=False)
-    assert full.startswith("refuse_when_full does not protect")
+    _, (order,) = delivery_settings(group(), limits, 5, is_prepared=False)
     assert order.endswith("--max-ack-pending 1")

@@ -15,6 +15,7 @@ from server.extensions.jetstream.commands import POLL_S, handlers
 from server.extensions.jetstream.consumers import CONSUMER_NOT_FOUND
 from server.extensions.jetstream.moved_consumers import WATCH_INTERVAL_S, MovedConsumers
 from server.extensions.jetstream.reading import StreamMessage
+from server.extensions.jetstream.runner import Shared
 from server.extensions.port import Extension
 from server.protocol.bridge_status import BridgeStatus
 from store.entries.operations import MoveMark
@@ -41,7 +42,8 @@ class Bridge:
         self.offset, self.start, self.trouble = 100, 1, ""
         self.lost: tuple[tuple[int, int], ...] = ()
         self.stored = set(range(101, 106))
-        self.config: dict[str, Any] = {"name": "foo", "retention": "limits"}
+        self.config: dict[str, Any] = {"name": "foo", "retention": "limits", "storage": "file"}
+        self.config |= {"discard": "old", "num_replicas": 1}
         self.created = TIME
         self.consumers: dict[str, dict[str, Any]] = {}
         self.is_down = False
@@ -105,7 +107,8 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
     def build(port: Any) -> list[Extension]:
         port.connect(ChannelBridge(), None)
         bridge.port = port
-        bridge.watch = MovedConsumers(port, bridge, lambda _channel: bridge.stream)
+        differences = Shared(port, bridge).differences
+        bridge.watch = MovedConsumers(port, bridge, lambda _channel: bridge.stream, differences)
         port.shell.start(bridge.watch.watch, "Checking moved durables", retry_s=None)
         mirrors = SimpleNamespace(
             port=port,
@@ -113,6 +116,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
             complete=bridge.refresh,
             mirror_of=lambda _: bridge,
             moved_consumers=bridge.watch,
+            differences=differences,
         )
         return [DataApi(port, handlers(mirrors))]
 
@@ -165,7 +169,7 @@ def test_repeated_requests_create_one_consumer_and_mark_the_durable(leader: Lead
     assert answers(leader) == [{"result": MOVED}] * 2
 
     assert bridge.starts() == {"d": 102}
-    assert mark_of(leader) == MoveMark("foo", "d", 102, 100, 10**9, 0, keeps_jobs=False)
+    assert mark_of(leader) == MoveMark("foo", "d", 102, 100, 10**9, 0, keeps_jobs=True)
     (listed,) = ask(leader, "read.durables.all", channel="foo")["durables"]
     assert (listed["moved_stream"], listed["moved_consumer"], listed["unacked"]) == ("foo", "d", 4)
 
@@ -317,7 +321,7 @@ def test_replacement_may_skip_what_the_existing_consumer_has_acknowledged(leader
     ("config", "trouble", "text"),
     [
         ({"retention": "workqueue"}, "", '"workqueue"'),
-        ({"consumer_limits": {"inactive_threshold": 8 * 10**9}}, "", "idle for 8s"),
+        ({"consumer_limits": {"inactive_threshold": 8 * 10**9}}, "", "inactive_threshold"),
         ({}, "no space", "is not being mirrored: no space"),
     ],
 )
@@ -344,9 +348,9 @@ def test_repeated_move_changes_only_what_its_options_add(leader: Leader, bridge:
         assert "--back" in move(leader, **fields)["error"]
 
     bridge.lost = ((103, 104),)
-    assert move(leader, keep=True, accept_loss=True)["result"]["given_up"] == 2
+    assert move(leader, accept_loss=True)["result"]["given_up"] == 2
     move(leader)
-    assert (mark_of(leader).keeps_jobs, mark_of(leader).accepted_to) == (True, 4)
+    assert mark_of(leader).accepted_to == 4
 
 
 @pytest.mark.spec("O1289")
@@ -434,24 +438,21 @@ def test_consumer_that_cannot_be_checked_or_reached_is_not_reported_as_fine(lead
     assert 'stream is now "other"' in move(leader)["error"]
 
 
-@pytest.mark.spec("O1401")
-def test_only_accept_drops_undoes_keep(leader: Leader) -> None:
-    move(leader, keep=True)
+@pytest.mark.spec("O1641")
+def test_all_differences_are_listed_at_once_and_can_be_accepted(leader: Leader, bridge: Any) -> None:
     move(leader)
-    move(leader, keep=True, accept_drops=True)
-    assert mark_of(leader).keeps_jobs
-    move(leader, accept_drops=True)
-    assert not mark_of(leader).keeps_jobs
+    ask(leader, BACK, **DURABLE, force=True)
+    bridge.config |= {"deny_purge": True, "max_age": 1}
+    bridge.consumers["d"]["config"] |= {"inactive_threshold": 5}
+    error = move(leader, adopt=True)["error"]
+    assert all(word in error for word in ("deny_purge", "max_age", "inactive_threshold", "--accept-loss"))
+    assert mark_of(leader) is None
+
+    assert "result" in move(leader, adopt=True, accept_loss=True)
 
 
-@pytest.mark.spec("O1401")
-def test_kept_jobs_that_the_stream_has_dropped_are_released_only_with_accept_loss(leader: Leader, bridge: Any) -> None:
-    move(leader, keep=True)
-    bridge.stored = {104, 105}
-    assert "has dropped up to 2 of the jobs" in move(leader, accept_drops=True)["error"]
-    assert mark_of(leader).keeps_jobs
-    assert move(leader, accept_drops=True, accept_loss=True)["result"]["given_up"] == 2
-    assert not mark_of(leader).keeps_jobs
+def test_fields_that_the_previous_release_always_sends_are_ignored(leader: Leader) -> None:
+    assert move(leader, keep=True, accept_drops=True)["result"] == MOVED
 
 
 # ---- the rollback

@@ -102,11 +102,9 @@ def test_phase_of_a_moving_channel_does_not_change(leader: Leader, phase: bytes)
         ({"discard": "new", "max_msgs": 12, "max_bytes": 1200}, ""),
         ({"discard": "new", "max_msgs": 11}, "is full"),
         ({"discard": "new", "max_bytes": 1199}, "is full"),
-        ({"retention": "workqueue"}, 'retention policy "workqueue"'),
-        ({"sealed": True}, "is sealed"),
     ],
 )
-def test_stream_must_keep_and_accept_messages(changes: dict[str, object], reason: str) -> None:
+def test_stream_must_accept_messages(changes: dict[str, object], reason: str) -> None:
     config = {"name": "S", "retention": "limits", "discard": "old", "max_msgs": -1, "max_bytes": -1} | changes
     refusal = stream_refusal({"config": config, "state": {"messages": 10, "bytes": 1000}}, Chunk(2, 200))
     assert reason in refusal if reason else not refusal
