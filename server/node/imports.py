@@ -32,7 +32,7 @@ def for_startup(options: Options) -> Iterator[str]:
     if options.encryption.key:
         yield from ("cryptography.exceptions", "cryptography.hazmat.primitives.ciphers.aead")
     if options.jetstream.is_used:
-        yield from ("server.extensions.jetstream.mirrors", "server.extensions.jetstream.embedded")
+        yield "server.extensions.jetstream.mirrors"
     if options.partitioning:
         yield from ("server.cluster.partitioning.exchange", "server.extensions.owners.lost_subscriptions")
     if options.cluster_group:

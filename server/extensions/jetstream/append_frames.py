@@ -5,17 +5,15 @@ instead of `Stan-Sequence`, so that every search for the end of the mirror treat
 """
 
 import asyncio
-import json
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
 from server.config.units import quote
 from server.errors import NatsUnavailableError
-from server.extensions.jetstream.api import NOT_CONNECTED, REQUEST_TIMEOUT_S, JetStreamError, error_from_reply
-from server.extensions.jetstream.frames import HEADERS_MAX_BYTES, reply_header
+from server.extensions.jetstream.api import NOT_CONNECTED, REQUEST_TIMEOUT_S, JetStreamError
+from server.extensions.jetstream.frames import HEADERS_MAX_BYTES, acked_sequences, message_max_bytes, reply_header
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
-from server.extensions.jetstream.stream_size import RECORD_OVERHEAD_BYTES
 from server.extensions.jetstream.streams import Info
 from server.nats.lines import hpub_head
 from server.nats.link import Link, new_inbox
@@ -68,9 +66,7 @@ async def publish(link: Link, config: Info, subject: str, messages: Mapping[int,
 
     Return the stream sequence of the last copy, or 0, and the channel sequences of the messages that are too large.
     """
-    sizes = [link.connection.max_payload, config.get("max_msg_size", -1)]
-    sizes.append(config["max_bytes"] - RECORD_OVERHEAD_BYTES - len(subject.encode()))
-    max_bytes = min(size for size in sizes if size > 0)
+    max_bytes = message_max_bytes(link.connection.max_payload, config, subject)
 
     inbox = new_inbox()
     head = hpub_head(subject, inbox)
@@ -90,15 +86,10 @@ async def _send(link: Link, subject: str, inbox: str, frames: list[bytes]) -> in
     is_answered = asyncio.Event()
 
     def on_acks(received: Received) -> None:
-        if received.no_responders:
-            errors.append(JetStreamError("no responders: JetStream is unreachable, or the stream is leaderless"))
-        for payload in received.payloads:
-            with suppress(ValueError, LookupError, TypeError, AttributeError):  # a core NATS subscriber can reply too
-                ack = json.loads(payload)
-                if "error" in ack:
-                    errors.append(error_from_reply(ack["error"]))
-                elif "stream" in ack:
-                    sequences.append(int(ack["seq"]))
+        try:
+            sequences.extend(acked_sequences(received))
+        except JetStreamError as error:
+            errors.append(error)
         if errors or len(sequences) >= len(frames):
             is_answered.set()
 

@@ -242,13 +242,8 @@ async def test_replies_and_large_messages_do_not_block(pair: Pair) -> None:
 
 @pytest.mark.spec("O723")
 @pytest.mark.asyncio
-async def test_mirror_sets_max_bytes_on_a_stream_only_when_the_stream_approaches_the_channels_limit(
-    tmp_path: Path,
-) -> None:
-    """JetStream reserves disk space for a stream's `max_bytes`, so the mirror leaves it unset on small streams.
-
-    The same rule applies after a reload of the channel's limits, which must not overwrite a user's edits to the stream.
-    """
+async def test_stream_follows_the_limits_of_its_channel_but_reserves_nothing(tmp_path: Path) -> None:
+    """A reload of the channel's limits must not overwrite a user's edits to the stream."""
     with jetstream_in(tmp_path) as nats, server_in(tmp_path, nats.url) as server:
         async with scene_of(server, nats) as scene:
             await asyncio.gather(*(scene.publish(f"many.{number}", b"m") for number in range(100)))
@@ -257,41 +252,30 @@ async def test_mirror_sets_max_bytes_on_a_stream_only_when_the_stream_approaches
             await scene.status("small.a")
             assert (await scene.config("small-a"))["max_bytes"] == -1
             await scene.edit("small-a", description="mine", max_msgs=5000)
-            for last in range(11, 102, 10):
-                await scene.publish("small.a", *[b"x" * 500] * 10)
-                info = await eventually(
-                    lambda: scene.api("STREAM.INFO.small-a"), lambda one, last=last: one["state"]["last_seq"] == last
-                )
-                assert info["state"]["bytes"] <= 40000
-            assert 20000 < info["config"]["max_bytes"] <= 40000
+            await scene.publish("small.a", *[b"x" * 500] * 100)
             conf = tmp_path / "stan.conf"
             conf.write_text(
-                conf.read_text().replace("max_bytes: 20000", 'max_bytes: 50000, max_msgs: 9000, max_age: "1m"')
+                conf.read_text().replace("max_bytes: 20000", 'max_bytes: 1GB, max_msgs: 9000, max_age: "1m"')
             )
             os.kill(server.pid, signal.SIGHUP)
-            await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] == -1)
-            await scene.publish("small.a", *[b"x" * 500] * 40)
-            config = await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] > 50000)
-            assert (config["description"], config["max_msgs"], config["max_age"]) == ("mine", 5000, 60_000_000_000)
-            conf.write_text(conf.read_text().replace("50000", "1GB").replace('"1m"', '"30s"'))  # more than max_file
-            os.kill(server.pid, signal.SIGHUP)
-            await eventually(lambda: scene.config("small-a"), lambda one: one["max_age"] == 30_000_000_000)
+            config = await eventually(lambda: scene.config("small-a"), lambda one: one["max_age"] == 60_000_000_000)
+            assert (config["description"], config["max_msgs"], config["max_bytes"]) == ("mine", 5000, -1)
 
 
 @pytest.mark.spec("O723")
 @pytest.mark.asyncio
 async def test_mirror_reports_insufficient_jetstream_storage_and_resumes_when_it_is_raised(tmp_path: Path) -> None:
-    """The NATS account requires `max_bytes` on every stream, so JetStream reserves the channel's whole limit."""
+    """The NATS account requires `max_bytes` on every stream, so JetStream reserves twice the channel's limit."""
     accounts = "accounts { A { jetstream { max_bytes_required: true }, users: [{ user: a, password: a }] } }"
     with jetstream_in(tmp_path, f"{accounts}\nno_auth_user: a") as nats, server_in(tmp_path, nats.url) as server:
         async with scene_of(server, nats) as scene:
             await scene.publish("small.a", b"m")
             await scene.publish("large", b"m")
-            await scene.status("large", "JetStream reserves 1024000000 bytes for the stream")
+            await scene.status("large", "The stream needs a max_bytes, which JetStream reserves")
             await scene.status("small.a")
-            assert (await scene.config("small-a"))["max_bytes"] == 20000
+            assert (await scene.config("small-a"))["max_bytes"] == 40000
         nats.stop()
-        nats.configuration = nats.configuration.replace("200MB", "2GB")
+        nats.configuration = nats.configuration.replace("200MB", "3GB")
         nats.start()
         await asyncio.to_thread(server.wait_for_log, 'Resumed mirroring channel "large"')
 

@@ -6,9 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from server.errors import ServerError
-from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.crossed_positions import consumer_start, count_skipped, passed_in_channel
+from server.extensions.jetstream.crossed_positions import consumer_start, passed_in_channel
 from server.extensions.jetstream.crossing import CROSSING_KEY, Crossing
 from server.extensions.jetstream.source_match import SourceMatch
 from server.extensions.jetstream.status import BINDING_KEY
@@ -40,11 +39,6 @@ def test_rollback_passes_only_what_the_consumer_has_processed(floor):
 def test_present_offset_applies_only_after_a_finished_crossing():
     assert passed_in_channel(CROSSING, 108, OFFSET) is None
     assert passed_in_channel(replace(CROSSING, channel_last=0), 108, OFFSET) == 3
-
-
-@pytest.mark.spec("O1342")
-def test_skipped_messages_are_those_before_the_start_or_acknowledged():
-    assert count_skipped(DurablePosition(5, ((8, 9),)), ((3, 5), (7, 8), (12, 12))) == 3
 
 
 @pytest.mark.spec("O1342")

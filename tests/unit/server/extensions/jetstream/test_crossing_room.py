@@ -6,8 +6,6 @@ from types import SimpleNamespace
 import pytest
 
 from server.config.channel_limits import EffectiveLimits
-from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.crossing import begun
 from server.extensions.jetstream.crossing_room import (
     STEP_MAX,
     Capacity,
@@ -15,7 +13,6 @@ from server.extensions.jetstream.crossing_room import (
     capacity_of,
     limit_refusal,
     next_step,
-    ranges_refusal,
     shortage,
 )
 from store.entries.operations import Limits
@@ -30,7 +27,7 @@ def limits(max_msgs=0, max_bytes=0):
 
 
 def stream(*, is_managed=False, mean=0, **settings):
-    config = {"max_msgs": -1, "max_bytes": -1, "max_age": 0} | settings
+    config = {"discard": "old", "max_msgs": -1, "max_bytes": -1, "max_age": 0} | settings
     metadata = {f"stan.{key}": str(value) for key, value in config.items() if is_managed}
     state = {"first_seq": 1, "messages": 2, "bytes": 2 * mean}
     return {"config": config | {"name": "foo", "subjects": ["foo"], "metadata": metadata}, "state": state}
@@ -70,7 +67,6 @@ def test_step_without_limits_is_finite():
         (limits(80), stream(is_managed=True, max_msgs=50), (80, 80)),
         (limits(30), stream(is_managed=True, max_msgs=50), (30, 50)),
         (limits(max_bytes=9000), stream(is_managed=True, max_bytes=3300), (90, math.inf)),
-        (limits(max_bytes=3000), stream(is_managed=True, max_bytes=3300), (30, 10)),
     ],
 )
 def test_capacity_uses_the_larger_mean_and_the_limits_that_will_be_raised(channel_limits, info, capacity):
@@ -99,11 +95,3 @@ def test_refusal_uses_the_measured_size_of_the_exchanged_messages():
     assert limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1) == ""
     assert "stream may keep only about 2" in limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1, mean=1000)
     assert "channel may keep only about 3" in limit_refusal(CHANNEL, limits(max_bytes=3000), stream(), 3, 1, mean=1000)
-
-
-@pytest.mark.spec("O1387")
-@pytest.mark.parametrize("count", [0, 31, 32, 100])
-def test_switch_is_refused_if_the_record_would_omit_displaced_messages(count):
-    owed = (*((2 * seq, 2 * seq) for seq in range(1, count + 1)), (1000, 1001))
-    is_omitted = begun(Binding("foo", reversed_at=1000), owed, 2).owed != owed
-    assert ("--accept-loss" in ranges_refusal(count)) == is_omitted

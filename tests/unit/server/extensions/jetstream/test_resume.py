@@ -7,7 +7,7 @@ import pytest
 
 from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
 from server.extensions.jetstream.frames import HeaderStamp
-from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume, unrecorded_displaced
+from server.extensions.jetstream.resume import ChannelView, StreamView, resume
 from server.extensions.jetstream.status import Losses
 from store.entries.operations import NO_LIMITS
 from store.machine.extension_state import VALUE_MAX_BYTES
@@ -111,32 +111,6 @@ def test_only_what_the_stream_once_had_can_be_lost() -> None:
     late = Binding(origin=3)
     assert asyncio.run(resume(late, stream(""), channel(0, 0, 3))).origin == 3
     assert asyncio.run(resume(late, stream("-@1"), channel(0, 0, 3))).origin == 2
-
-
-def test_messages_whose_stream_sequence_was_taken_by_another_publisher_are_found() -> None:
-    view = channel(1, 2, 3, 4, 5, 6)
-    assert asyncio.run(displaced(BOUND, stream("1@1 x@2 -@3 4@4 -@5 6@6"), view, (1, 2, 3, 5), 4)) == [2, 3]
-
-
-@pytest.mark.spec("O1393")
-@pytest.mark.parametrize(
-    ("binding", "text", "first", "taken"),
-    [
-        pytest.param(BOUND, "1@1 x@2 3@3 x@4 5@5", 1, [2, 4], id="unrecorded"),
-        pytest.param(BOUND, "1@1 x@2 3@3 x@4 5@5", 3, [4], id="before the checkpoint"),
-        pytest.param(BOUND.with_loss(2, 2), "1@1 x@2 3@3 x@4 5@5", 1, [4], id="recorded"),
-        pytest.param(Binding("S", losses=Losses(2, ((4, 4),))), "1@1 x@2 3@3 x@4 5@5", 1, [], id="only counted"),
-        pytest.param(BOUND, "1@1 x@2 x@3 2@4 3@5", 1, [], id="mirrored with another offset"),
-        pytest.param(Binding("S", start=3), "1@1 x@2 3@3 4@4 5@5", 1, [], id="copied by a source"),
-    ],
-)
-def test_displaced_messages_of_an_earlier_mirror(binding: Binding, text: str, first: int, taken: list[int]) -> None:
-    assert asyncio.run(unrecorded_displaced(binding, stream(text), first, 5)) == taken
-
-
-@pytest.mark.spec("O1394")
-def test_mirror_is_blocked_after_the_copies_that_follow_a_displaced_message() -> None:
-    assert asyncio.run(resume(BOUND, stream("1@1 2@2 x@3 4@4 5@5 x@6"), channel(1, 2, 3, 4, 5, 6))).blocked_at == 6
 
 
 def test_a_loss_is_counted_once() -> None:

@@ -1,0 +1,32 @@
+"""Finds the messages that a mirror of 0.16.0 lost to another publisher.
+
+That release had many writes in flight. If another publisher took a sequence, JetStream rejected the mirror's message,
+which was then *displaced*, but accepted those that followed. The binding records only a loss, so the stream must show
+which of its losses are of this kind.
+"""
+
+from contextlib import aclosing
+
+from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.binding import Binding, binding_of
+from server.extensions.jetstream.frames import stamp_of
+from server.extensions.jetstream.position import position_in
+from server.extensions.jetstream.reading import read_batches
+from store.machine.state import Channel
+
+
+async def count_displaced(jetstream: JetStream, channel: Channel) -> int:
+    """Count the listed losses in whose place the stream has an unread message. Raises JetStreamError."""
+    binding = binding_of(channel) or Binding()
+    losses = binding.losses.before(binding.blocked_at + binding.offset) if binding.blocked_at else binding.losses
+    floor = max(position_in(channel.extension_state, binding.stream).passed + 1, binding.start + binding.offset)
+    count = 0
+    for first, last in losses.ranges:
+        if last < floor:
+            continue
+        async with aclosing(read_batches(jetstream, binding.stream, max(first, floor))) as batches:
+            async for messages in batches:
+                count += sum(one.sequence <= last and stamp_of(one.headers).sequence is None for one in messages)
+                if messages[-1].sequence >= last:
+                    break
+    return count
