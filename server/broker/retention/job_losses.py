@@ -68,5 +68,5 @@ def _is_absent(hold: Hold) -> bool:
     if hold.record is None:
         return hold.kind in ("awaited", "no_durable")
     if hold.record.moved is not None:
-        return hold.record.moved.keeps_jobs
+        return True  # nothing shows whether its consumer's application is running
     return not (hold.record.members if isinstance(hold.record, QueueGroup) else hold.record.is_online)

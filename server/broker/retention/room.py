@@ -20,9 +20,9 @@ from itertools import accumulate
 from typing import Final
 
 from server.broker.channels import Channels
-from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches
+from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches, Done
 from server.broker.ingest.open_batch import ROOM_MARGIN_BYTES, LiveChannel
-from server.broker.removal_steps import STEP_BYTES, STEP_MESSAGES
+from server.broker.removal_steps import STEP_BYTES, STEP_MESSAGES, first_seq_steps
 from server.broker.retention.work_queues import WorkQueues
 from server.config.units import quote
 from server.errors import RequestError
@@ -153,6 +153,20 @@ class QueueCapacity:
         if end <= channel.first_seq:
             return end
         return min(end, self.work_queues.first_job(channel))
+
+    def displace_to(self, channel: Channel, end: int, done: Done) -> None:
+        """Propose one step of removing the messages before `end`, but no job. May raise NotLoadedError first."""
+        live = self.channels.get(channel.name)
+        if live is not None:
+            end = next(first_seq_steps(channel, min(end, self.work_queues.first_job(channel))))
+        if live is None or end <= channel.first_seq:
+            done(None)
+            return
+        if (load := self.store.reads.measure_for(Expire(channel.channel_id, end))) is not None:
+            raise NotLoadedError(load)
+        live.keep_from(end)
+        note = self.channels.changed_settings.take(channel, live.kept_from)
+        self.batches.add(Expire(channel.channel_id, live.kept_from), done, note=note)
 
     def _measure_ahead(self, channel: Channel) -> None:
         """Have the store read the sizes that the next publishes to a nearly full channel need. `take` cannot wait."""

@@ -18,6 +18,9 @@ REQUEST_TIMEOUT_S: Final = 5.0
 RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
 """Backoff delays of a mirror or source after consecutive failures, in seconds. The last one repeats."""
 
+RECORD_OVERHEAD_BYTES: Final = 34
+"""What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
+
 POLL_INTERVAL_S: Final = 0.02
 NOT_CONNECTED: Final = "not connected to NATS"
 

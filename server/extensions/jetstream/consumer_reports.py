@@ -11,9 +11,9 @@ from typing import Final
 
 from server.broker.channels import CONSUMER_UNCHECKED, ConsumerProblem
 from server.extensions.jetstream.consumer_plans import Consumers, DurableIdentity, is_finished
+from server.extensions.jetstream.missing_jobs import lasting_surplus
 from server.extensions.jetstream.moved_consumers import MovedConsumers
 from server.extensions.jetstream.reports import CHECK_TIMEOUT_S, CHECKING_MAX
-from server.extensions.jetstream.safe_copies import lasting_surplus
 from server.extensions.migration_listing import Item, reply, select, set_problem
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.migration_requests import MigratingDurable, MigrationPage, ReadMigration

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 from server.broker.loading import read_loaded
 from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.crossing_room import Chunk
 from server.extensions.jetstream.reading import PULL_MAX, PULL_MAX_BYTES, StreamMessage, read_batches
-from server.extensions.jetstream.stream_size import Chunk
 from server.extensions.jetstream.streams import Info
 from server.extensions.port import BrokerPort
 from store.machine.state import Channel

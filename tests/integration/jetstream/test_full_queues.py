@@ -1,130 +1,216 @@
-"""Tests the migration of a work queue with `refuse_when_full`, whose backpressure a stream cannot provide."""
+"""Tests that a work queue keeps each job until the consumer of its moved durable has finished it."""
 
 import asyncio
-import os
-import signal
+import json
+import shlex
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import Application, configure, jetstream_in, trouble
-from tests.support.clients.raw_client import RawClient
+from server.cli import signal_command
+from server.protocol.data_api import subject
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, trouble
+from tests.support.clients.moved_queues import create_durables, problems, run, wait_for_problem, work
+from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID
+from tests.support.commands.admin_process import in_process
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 
-QUEUE = "max_msgs: 3, remove_acked: true, refuse_when_full: true"
+QUEUE = "max_msgs: 4, remove_acked: true, refuse_when_full: true"
+FULL = "the channel is full"
+
+
+def mirroring(path: Path, limits: str = QUEUE) -> tuple[str, ...]:
+    streaming = f"store_limits {{ max_bytes: 1MB, {limits}, channels {{ history {{ remove_acked: false }} }} }}"
+    return configure(path, [], jetstream='mirror: ["*"]', streaming=streaming)
 
 
 @pytest.fixture(scope="module")
-def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]:
     directory = tmp_path_factory.mktemp("queues")
-    mirrored = 'mirror: ["full", "kept", "stalled"]'
-    limits = f"store_limits {{ {QUEUE} }}"
-    options = configure(directory / "stan.conf", [], jetstream=mirrored, streaming=limits)
-    with ServerProcess(directory=directory / "data", options=options) as server:
-        yield Application(server.url)
+    options = mirroring(directory / "stan.conf")
+    with ServerProcess(directory=directory / "data", options=options, monitoring=True) as server:
+        yield server
 
 
-def create_durables(app: Application, channel: str, *names: str) -> None:
-    async def subscribe() -> None:
-        async with await RawClient.connect(app.url, "worker") as client:
-            for name in names:
-                await client.close_subscription(await client.subscribe(channel, durable_name=name))
-            await client.close()
-
-    asyncio.run(subscribe())
+@pytest.fixture
+def app(server: ServerProcess) -> Application:
+    return Application(server.url)
 
 
-def run(app: Application, command: str, *, status: int = 0) -> str:
-    done = app.admin("jetstream", *command.split(), "--yes")
-    assert done.status == status, done
-    return done.out + done.err
+def move(app: Application, channel: str) -> None:
+    create_durables(app, channel, "d")
+    run(app, f"move-durable {channel} d")
 
 
-def progress(app: Application) -> str:
-    return app.admin("jetstream", "progress").out
+def ask(app: Application, target: str, payload: bytes) -> bytes:
+    async def send() -> bytes:
+        async with await RawNats.connect(app.url) as nats:
+            return (await nats.request(target, payload, timeout_s=TIMEOUT_S)).data
+
+    return asyncio.run(send())
 
 
-@pytest.mark.spec("O1400")
-def test_publishers_of_a_full_queue_move_only_if_drops_are_accepted(app: Application) -> None:
-    create_durables(app, "full", "d")
-    assert app.publish("full", "1", "2", "3") == ""
-    assert "--accept-drops" in run(app, "move-publishers full --dry-run", status=1)
-    assert "--accept-drops" in run(app, "move-publishers full", status=1)
-    assert "the channel is full" in app.publish("full", "4")
-
-    assert "move-publishers full" not in progress(app)
-    run(app, "move-publishers full --accept-drops --timeout 20s")
-    assert app.copied("full", 3) == (["1", "2", "3"], [])
+def first_of(app: Application, channel: str) -> int:
+    request = json.dumps({"channel": channel}).encode()
+    (found,) = app.request(subject(DEFAULT_CLUSTER_ID, "read.channels"), request)["result"]["channels"]
+    return int(found["first"])
 
 
-@pytest.mark.spec("O1401")
-def test_keep_and_moved_publishers_exclude_each_other(app: Application) -> None:
-    create_durables(app, "kept", "d", "e")
-    assert "move-durable kept d --client worker --accept-drops" in progress(app)
-    run(app, "move-durable kept d --keep")
-    assert "move-publishers kept" not in progress(app)
-    assert 'durable "d" was moved with --keep' in run(app, "move-publishers kept --accept-drops", status=1)
+def wait_for_release(app: Application, channel: str, last: int) -> None:
+    wait_until(lambda: first_of(app, channel) > last, f"the release of job {last}", timeout_s=TIMEOUT_S)
 
-    run(app, "move-durable kept d --accept-drops")
-    run(app, "move-publishers kept --accept-drops")
-    for durable in "de":
-        assert "--keep would fill" in run(app, f"move-durable kept {durable} --keep", status=1)
-    assert "--keep" not in run(app, "move-durable kept e", status=1)
+
+def write_when_there_is_room(app: Application, stream: str, text: str) -> None:
+    wait_until(lambda: b'"error"' not in ask(app, stream, text.encode()), "room in the stream", timeout_s=TIMEOUT_S)
+
+
+@pytest.mark.spec("O1620", "O1621", "O1622")
+def test_failing_job_holds_the_queue_until_it_is_terminated_but_another_consumer_holds_nothing(
+    app: Application, server: ServerProcess
+) -> None:
+    move(app, "failing")
+    app.api("CONSUMER.CREATE.failing.x", stream_name="failing", config={"durable_name": "x", "ack_policy": "explicit"})
+    assert app.publish("failing", "1", "2", "3", "4") == ""
+    assert FULL in app.publish("failing", "5")
+
+    assert work(app, "failing", "d", 1) == ["1"]
+    wait_for_release(app, "failing", 1)
+    assert work(app, "failing", "d", 2, b"-NAK") == ["2", "2"]
+    problem = wait_for_problem(server, "Its consumer keeps failing on message 2")
+    assert first_of(app, "failing") == 2
+
+    program, verb, target, payload = shlex.split(problem.split("`")[1])
+    assert (program, verb) == ("nats", "request")
+    ask(app, target, payload.encode())
+    wait_for_release(app, "failing", 2)
+    assert work(app, "failing", "d", 2) == ["3", "4"]
+    wait_for_release(app, "failing", 4)
+
+    app.admin("jetstream", "progress")  # which checks the consumers at once
+    wait_for_problem(server, 'keeps no jobs for consumer "x"')
+
+
+@pytest.mark.spec("O1620")
+def test_jobs_that_somebody_has_purged_stay_in_the_channel_until_their_loss_is_accepted(
+    app: Application, server: ServerProcess
+) -> None:
+    move(app, "purged")
+    assert app.publish("purged", "1", "2", "3") == ""
+    app.settled("purged", 3)
+    app.api("STREAM.PURGE.purged", seq=3)
+
+    advice = wait_for_problem(server, "somebody has removed jobs from the stream")
+    assert "move-durable purged d --client=worker --accept-loss" in advice
+    assert first_of(app, "purged") == 1
+    assert "gives up at most 2 messages" in run(app, "move-durable purged d --accept-loss")
+    assert work(app, "purged", "d", 1) == ["3"]
+    wait_for_release(app, "purged", 3)
+
+
+@pytest.mark.spec("O1620", "O1625")
+@pytest.mark.parametrize("channel", ["switched", "history"])
+def test_stream_of_a_switched_queue_refuses_jobs_until_the_consumer_has_finished_some(
+    app: Application, channel: str
+) -> None:
+    move(app, channel)
+    assert app.publish(channel, "1", "2", "3", "4") == ""
+    run(app, f"move-publishers {channel}")
+    assert b'"error"' in ask(app, channel, b"5")
+
+    for first in (5, 9):
+        assert work(app, channel, "d", 4) == [str(number) for number in range(first - 4, first)]
+        for number in range(first, first + 4):
+            write_when_there_is_room(app, channel, str(number))
+        assert b'"error"' in ask(app, channel, b"refused")
+    assert not app.settled(channel, 12).get("lost")
 
 
 @pytest.mark.spec("O1402", "O749")
 def test_durables_move_both_ways_while_a_full_queue_stalls_the_source(app: Application) -> None:
     create_durables(app, "stalled", "d", "offline")
-    run(app, "move-durable stalled --all --accept-drops")
-    assert "move-publishers stalled --accept-drops" in progress(app)
-    run(app, "move-durable stalled offline --back")
-    run(app, "move-publishers stalled --accept-drops")
-    app.api("STREAM.UPDATE.stalled", **app.api("STREAM.INFO.stalled")["config"] | {"max_msgs": 5})
-    app.write("stalled", "1", "2", "3")
-    app.settled("stalled", 3)
-    app.write("stalled", "4")
-    trouble(app, "stalled", "the channel is full")
+    run(app, "move-durable stalled d")
+    run(app, "move-publishers stalled")
+    app.api("STREAM.UPDATE.stalled", **app.api("STREAM.INFO.stalled")["config"] | {"max_msgs": 6})
+    app.write("stalled", "1", "2", "3", "4")
+    app.settled("stalled", 4)
+    app.write("stalled", "5")
+    trouble(app, "stalled", FULL)
 
     assert "this repeats 0 messages" in run(app, "move-durable stalled d --back")
-    assert "gives up" not in run(app, "move-durable stalled d --accept-drops --adopt")
-
-    app.write("stalled", "5", "6")  # the stream drops job 1
-    adopt = "move-durable stalled offline --accept-drops --adopt"
-    assert "--accept-loss" in run(app, adopt, status=1)
-    assert "gives up at most 1 message, which is an upper bound" in run(app, f"{adopt} --accept-loss")
-    assert not app.settled("stalled", 6).get("lost")
+    assert "gives up" not in run(app, "move-durable stalled d --adopt")
+    run(app, "move-durable stalled offline")
+    for consumer in ("d", "offline"):
+        work(app, "stalled", consumer, 1)
+    assert not app.settled("stalled", 5).get("lost")
 
 
-@pytest.mark.spec("O1510", "O1511")
-def test_configuration_cannot_put_a_source_before_a_full_queue_unnoticed(tmp_path: Path) -> None:
-    def with_queues(*names: str) -> tuple[str, ...]:
-        entries = ", ".join(f"{name} {{ {QUEUE} }}" for name in names)
-        limits = f"store_limits {{ channels {{ {entries} }} }}"
-        return configure(tmp_path / "stan.conf", ["fed"], jetstream='mirror: ["switched"]', streaming=limits)
+@pytest.mark.spec("O1623")
+@pytest.mark.parametrize("is_switched", [False, True], ids=["mirrored", "switched"])
+def test_restored_queue_releases_the_jobs_that_were_finished_and_purged_after_the_backup(
+    tmp_path: Path, *, is_switched: bool
+) -> None:
+    def submit(*numbers: int) -> None:
+        for text in map(str, numbers):
+            if is_switched:
+                write_when_there_is_room(app, "jobs", text)
+            else:
+                wait_until(lambda text=text: not app.publish("jobs", text), "room", timeout_s=TIMEOUT_S)
 
-    def reload(expected: str) -> None:
-        mark = server.mark()
-        os.kill(server.pid, signal.SIGHUP)
-        server.wait_for_log(expected, since=mark)
-
-    with jetstream_in(tmp_path) as nats:
+    data, backup = tmp_path / "data", tmp_path / "backup"
+    options = mirroring(tmp_path / "stan.conf")
+    with (
+        jetstream_in(tmp_path) as nats,
+        ServerProcess(nats_url=nats.url, directory=data, options=options, monitoring=True) as server,
+    ):
         app = Application(nats.url)
-        app.create("fed", "1", max_msgs=3)
-        with ServerProcess(nats_url=nats.url, options=with_queues("fed")) as server:
-            assert "drops its oldest jobs" in app.settled("fed", 1).get("warning", "")
-            assert 'stream "fed": its channel has refuse_when_full' in progress(app)
-            app.api("STREAM.UPDATE.fed", **app.api("STREAM.INFO.fed")["config"] | {"discard": "new"})
-            assert "warning" not in app.settled("fed", 1)
+        move(app, "jobs")
+        assert app.publish("jobs", "1", "2", "3", "4") == ""
+        if is_switched:
+            run(app, "move-publishers jobs")
+        app.settled("jobs", 4)
+        server.stop()
+        assert in_process("backup", str(backup), "--dir", str(data)).status == 0
+        server.start()
 
-            assert app.publish("switched", "1") == ""
-            run(app, "move-publishers switched")
-            with_queues("fed", "switched")
-            reload('Reload: refuse_when_full cannot be turned on for channel "switched"')
+        for first in (5, 9):
+            work(app, "jobs", "d", 4)
+            submit(*range(first, first + 4))
+        wait_until(lambda: app.api("STREAM.INFO.jobs")["state"]["first_seq"] > 5, "a purge", timeout_s=TIMEOUT_S)
+        server.stop()
+        shutil.rmtree(data)
+        assert in_process("restore", str(backup), "--dir", str(data)).status == 0
+        server.start()
 
-            run(app, "move-publishers switched --back --force")
-            reload("Reloaded: limits")
-            run(app, "move-publishers switched --accept-drops")
-            with_queues("fed", "switched", "other")
-            reload("Reloaded: limits")
-            assert "warning" not in app.settled("switched", 1)
+        assert work(app, "jobs", "d", 4) == ["9", "10", "11", "12"]
+        for first in (13, 17):
+            submit(*range(first, first + 4))
+            assert work(app, "jobs", "d", 4) == [str(number) for number in range(first, first + 4)]
+        assert "somebody has removed" not in problems(server)
+
+
+@pytest.mark.spec("O1624")
+def test_reload_succeeds_only_once_the_stream_has_its_limits(tmp_path: Path) -> None:
+    file = tmp_path / "stan.conf"
+    options = mirroring(file, "max_msgs: 4")
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options) as server:
+        app = Application(nats.url)
+        move(app, "jobs")
+        run(app, "move-publishers jobs")
+
+        mirroring(file, "max_msgs: 8, refuse_when_full: true")
+        assert signal_command.run(f"reload={server.pid}") == 0
+        config = app.api("STREAM.INFO.jobs")["config"]
+        assert (config["max_msgs"], config["discard"]) == (8, "new")
+
+        nats.stop()
+        mirroring(file, "max_msgs: 16, refuse_when_full: true")
+        assert signal_command.run(f"reload={server.pid}") == 1
+        server.wait_for_log("their streams may still have the old ones")
+        nats.start()
+        app.settled("jobs", 0)
+        assert signal_command.run(f"reload={server.pid}") == 0
+        assert app.api("STREAM.INFO.jobs")["config"]["max_msgs"] == 16

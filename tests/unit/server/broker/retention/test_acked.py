@@ -116,7 +116,7 @@ def test_a_publish_that_is_not_applied_keeps_a_durable_that_unsubscribes(queue):
 @pytest.mark.spec("B471")
 def test_a_mirror_and_a_move_hold_messages(queue):
     bridge, channels = ChannelBridge(), queue.leadership.components.channels
-    bridge.uncopied, channels.bridge = lambda _channel: Uncopied("stream", 4, 3), bridge
+    bridge.uncopied, channels.bridge = lambda _channel: Uncopied("stream", 3), bridge
     finish(queue)
     queue.store.state.offered["foo"] = "eu"
     for fetched_from, first_seq in ((0, 1), (2, 2), (4, 3)):

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from server.broker.channels import ChannelBridge, Uncopied
+from server.broker.channels import ChannelBridge
 from server.broker.recent_counts import lost_while_offline
 from server.broker.requests.administration import Administration
 from server.broker.retention.holds import ack_floor, holds
@@ -26,13 +26,9 @@ class Stream(ChannelBridge):
 
     def __init__(self):
         self.safe = 0
-        self.progress = Uncopied()
 
-    def safe_to(self, _channel, _mark):
+    def finished_to(self, _channel, _mark):
         return self.safe
-
-    def uncopied(self, _channel):
-        return self.progress
 
 
 class Scene:
@@ -94,7 +90,7 @@ def scene_with(group):
 
 @pytest.mark.spec("O1282")
 @pytest.mark.parametrize("is_listed", [False, True])
-def test_queue_removes_what_the_stream_has_safely(scene_with, group, is_listed):
+def test_queue_removes_what_the_consumer_has_finished(scene_with, group, is_listed):
     name = "d:g" if group else "d"
     with scene_with(remove_acked=True, keep_for=(name,) if is_listed else ()) as scene:
         scene.client.publish("foo", 5)
@@ -105,8 +101,8 @@ def test_queue_removes_what_the_stream_has_safely(scene_with, group, is_listed):
 
 
 @pytest.mark.spec("O1282")
-@pytest.mark.parametrize(("mark", "safe", "last_seq"), [(MARK, 0, 3), (MARK, 2, 5), (KEEPING, 2, 3)])
-def test_full_queue_displaces_only_what_the_stream_has_safely(scene_with, mark, safe, last_seq):
+@pytest.mark.parametrize(("mark", "safe", "last_seq"), [(MARK, 0, 3), (MARK, 2, 5), (KEEPING, 2, 5)])
+def test_full_queue_displaces_only_what_the_consumer_has_finished(scene_with, mark, safe, last_seq):
     with scene_with(refuse_when_full=True, max_msgs=3) as scene:
         scene.mark(mark)
         scene.client.publish("foo", 3)
@@ -116,39 +112,26 @@ def test_full_queue_displaces_only_what_the_stream_has_safely(scene_with, mark, 
         assert scene.channel.last_seq == last_seq
 
 
-@pytest.mark.spec("B471")
-def test_recent_copies_delay_removal_but_only_unsynced_ones_refuse_publishes(scene_with):
-    with scene_with(remove_acked=True, refuse_when_full=True, max_msgs=4) as scene:
-        scene.mark()
-        scene.client.publish("foo", 4)
-        scene.stream.progress = Uncopied("stream", first_seq=5, first_unsynced=4, first_recent=2)
-        assert scene.first_after_sweeps(safe=4) == 2
-        for _ in range(4):
-            scene.client.publish("foo")
-        assert (scene.channel.first_seq, scene.channel.last_seq) == (4, 7)
-
-
 @pytest.mark.spec("O1282")
-@pytest.mark.parametrize("change", ["rollback", "resume", "keep"])
+@pytest.mark.parametrize("change", ["rollback", "resume"])
 def test_durable_holds_its_jobs_as_soon_as_its_return_is_proposed(scene_with, change):
     with scene_with(remove_acked=True) as scene:
         scene.mark()
         scene.client.publish("foo", 5)
         scene.leader.log.is_applying_at_once = False
-        {"rollback": lambda: scene.unmark(1), "resume": scene.resume, "keep": lambda: scene.mark(KEEPING)}[change]()
+        {"rollback": lambda: scene.unmark(1), "resume": scene.resume}[change]()
         scene.stream.safe = 5
         scene.leader.loop.move(1.5)
         apply_all(scene.leader)
         assert (scene.channel.count, any(scene.results)) == (5, False)
 
 
-@pytest.mark.parametrize(("mark", "seq"), [(MARK, 4), (KEEPING, 1)])
-def test_follower_sees_jobs_held_only_if_they_are_kept_on_purpose(scene_with, mark, seq):
+def test_follower_does_not_know_which_jobs_are_held(scene_with):
     with scene_with(remove_acked=True) as scene:
-        scene.mark(mark)
+        scene.mark()
         scene.client.publish("foo", 3)
         limits = scene.leader.options.limits.rules().limits_of("foo")
-        assert [hold.seq for hold in holds(scene.leader.store.state, scene.channel, limits, None)] == [seq]
+        assert [hold.seq for hold in holds(scene.leader.store.state, scene.channel, limits, None)] == [4]
 
 
 @pytest.mark.spec("O1281", "O1283")
@@ -185,7 +168,7 @@ def test_inactivity_spares_the_channel_and_starts_again_at_a_rollback(scene_with
 @pytest.mark.spec("O1282")
 @pytest.mark.parametrize("seed", range(10))
 def test_random_moves_and_rollbacks_remove_no_job_that_nobody_has(scene_with, seed):
-    """While entries are applied late, a job is removed only if the stream had it for a moved durable."""
+    """While entries are applied late, a job is removed only if a moved durable's consumer has finished it."""
     random = Random(seed)
     with scene_with(remove_acked=True, refuse_when_full=True, max_msgs=6) as scene:
         leader = scene.leader
@@ -196,7 +179,7 @@ def test_random_moves_and_rollbacks_remove_no_job_that_nobody_has(scene_with, se
 
         def apply_one():
             first_seq = scene.channel.first_seq
-            was_following = scene.durable.moved == MARK
+            was_following = scene.durable.moved is not None
             if leader.log.proposed:
                 leader.log.apply_next()
             if scene.channel.first_seq > first_seq:

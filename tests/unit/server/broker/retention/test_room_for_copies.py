@@ -83,7 +83,7 @@ def test_moved_durable_needs_what_the_mirror_has_not_copied(monkeypatch):
         leader.client("shop").publish("to", 10)
         durable.moved = MoveMark("stream", "d", 1, 0, 0, 0, keeps_jobs=False)
         bridge = leader.leadership.components.channels.bridge
-        monkeypatch.setattr(type(bridge), "uncopied", lambda *_: Uncopied("stream", 4, 4, 4))
+        monkeypatch.setattr(type(bridge), "uncopied", lambda *_: Uncopied("stream", 4))
         assert (ask(leader, COPY, channel="from", target="to")["count"], kept(leader)) == (3, (4, 13))
 
 

@@ -19,6 +19,7 @@ def stream(first: int = 1) -> dict[str, Any]:
 
 
 def consumer(deliveries: int = 0, position: int = 3, created: str = AFTER, **config: object) -> dict[str, Any]:
+    config.setdefault("ack_policy", "explicit")
     return {"config": config, "created": created, "delivered": {"consumer_seq": deliveries, "stream_seq": position}}
 
 
@@ -31,6 +32,8 @@ def consumer(deliveries: int = 0, position: int = 3, created: str = AFTER, **con
         (consumer(deliver_policy="new", created=BEFORE), "a.b", ""),
         (consumer(deliver_policy="by_start_sequence", opt_start_seq=4), "a.b", ""),
         (consumer(deliver_policy="by_start_sequence", opt_start_seq=5), "a.b", "the start sequence 5 instead of 4"),
+        (consumer(ack_policy="none"), "a.b", 'the ack policy "none"'),
+        (consumer(max_deliver=1, num_replicas=1), "a.b", ""),
         (consumer(filter_subject="a.b"), "a.b", ""),
         (consumer(filter_subjects=["x", "*.*"]), ">", ""),
         (consumer(filter_subject="a"), "a.b", 'a filter that does not cover the subject "a.b"'),
@@ -56,6 +59,13 @@ def test_settings_that_skip_messages(info: dict[str, Any], subject: str, text: s
 )
 def test_dropped_messages(previous: dict[str, Any] | None, info: dict[str, Any], first: int, dropped: int) -> None:
     assert count_dropped(info, previous, stream(first)) == dropped
+
+
+@pytest.mark.parametrize("setting", ["sources", "mirror", "subject_transform"])
+def test_removed_messages_may_have_had_subjects_that_the_stream_does_not_list(setting: str) -> None:
+    info = stream(11)
+    info["config"][setting] = [{"name": "other"}]
+    assert [count_dropped(one, None, info) for one in (consumer(filter_subject="a.*"), consumer())] == [0, 7]
 
 
 def with_backlog(name: str, *, delivered: int, floor: int, pending: int = 1, unacked: int = 0) -> dict[str, Any]:

@@ -108,7 +108,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
         port.connect(ChannelBridge(), None)
         bridge.port = port
         differences = Shared(port, bridge).differences
-        bridge.watch = MovedConsumers(port, bridge, lambda _channel: bridge.stream, differences)
+        bridge.watch = MovedConsumers(Shared(port, bridge), lambda _channel: bridge.stream)
         port.shell.start(bridge.watch.watch, "Checking moved durables", retry_s=None)
         mirrors = SimpleNamespace(
             port=port,
@@ -116,6 +116,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
             complete=bridge.refresh,
             mirror_of=lambda _: bridge,
             moved_consumers=bridge.watch,
+            finished_jobs=SimpleNamespace(removed=lambda *_: range(0)),
             differences=differences,
         )
         return [DataApi(port, handlers(mirrors))]
@@ -401,7 +402,7 @@ def test_messages_that_the_stream_drops_before_their_delivery_are_reported(leade
 @pytest.mark.spec("O1298")
 def test_consumer_that_was_declared_with_a_later_start_is_reported(leader: Leader, bridge: Any) -> None:
     move(leader)
-    bridge.consumers["d"]["config"] = {"durable_name": "d", "deliver_policy": "new"}
+    bridge.consumers["d"]["config"] = {"durable_name": "d", "deliver_policy": "new", "ack_policy": "explicit"}
     bridge.consumers["d"]["delivered"] = {"consumer_seq": 0, "stream_seq": 105}
     leader.loop.move(WATCH_INTERVAL_S)
     assert bridge.watch.problem(1).kind == "consumer_skips"

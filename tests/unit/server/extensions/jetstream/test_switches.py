@@ -5,9 +5,9 @@ import pytest
 from server.config.jetstream import JetStreamOptions
 from server.extensions.jetstream.binding import CLOSED, SOURCED, Binding, phase_of
 from server.extensions.jetstream.commands import handlers
+from server.extensions.jetstream.crossing_room import Chunk
 from server.extensions.jetstream.publisher_moves import stream_refusal
 from server.extensions.jetstream.status import BINDING_KEY
-from server.extensions.jetstream.stream_size import Chunk
 from server.protocol.publisher_requests import MovePublishers, PlanPublishersMove
 from store.entries.operations import SetExtensionState, SetPublishers
 from store.machine.state import Refusal

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.safe_copies import before_losses
+from server.extensions.jetstream.missing_jobs import before_losses
 from server.extensions.jetstream.status import Losses
 from store.entries.operations import MoveMark
 
@@ -16,7 +16,7 @@ BINDING = Binding("jobs", offset=100)
 
 @pytest.mark.spec("O1302")
 @pytest.mark.parametrize(
-    ("binding", "accepted_to", "first_stored", "safe_to"),
+    ("binding", "accepted_to", "first_stored", "intact_to"),
     [
         (BINDING, 0, 1, 50),
         (BINDING.with_loss(105, 109), 0, 1, 50),
@@ -32,6 +32,6 @@ BINDING = Binding("jobs", offset=100)
     ],
 )
 def test_jobs_are_safe_only_up_to_the_first_loss_that_was_not_accepted(
-    binding: Binding, accepted_to: int, first_stored: int, safe_to: int
+    binding: Binding, accepted_to: int, first_stored: int, intact_to: int
 ) -> None:
-    assert before_losses(50, binding, replace(MARK, accepted_to=accepted_to), first_stored) == safe_to
+    assert before_losses(50, binding, replace(MARK, accepted_to=accepted_to), first_stored) == intact_to

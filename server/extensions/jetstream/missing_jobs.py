@@ -1,4 +1,4 @@
-"""Decides which jobs a work queue may release because its mirror's stream has them safely (O1301, O1302).
+"""Finds the jobs of a work queue that its stream lacks, and that no consumer can have finished (O1302). Pure.
 
 All sequences here are channel sequences, unless their names say otherwise.
 """
@@ -13,31 +13,24 @@ from store.entries.operations import MoveMark
 from store.machine.state import Channel
 
 
-def _first_after_checkpoint(channel: Channel, binding: Binding) -> int:
-    """Return the first message that a mirror which no longer runs is not known to have copied. Pure."""
-    values = channel.extension_state
-    confirmed = Checkpoint.FromString(values.get(CHECKPOINT_KEY, b"")).confirmed
-    return binding.first_uncopied(values, binding.stream, confirmed + binding.offset)
-
-
 def uncopied_behind_source(channel: Channel, stream: str) -> Uncopied:
-    """Return what the stream of a channel's source is still owed from the time when it was mirrored (O1324). Pure."""
+    """Return what the stream of a channel's source is still owed from the time when it was mirrored (O1324)."""
     binding = binding_of(channel)
     if binding is None or binding.stream != stream:
         return Uncopied()
     if not binding.reversed_at:
-        first = _first_after_checkpoint(channel, binding)
-        return Uncopied(stream, first, first)
+        values = channel.extension_state
+        confirmed = Checkpoint.FromString(values.get(CHECKPOINT_KEY, b"")).confirmed
+        return Uncopied(stream, binding.first_uncopied(values, stream, confirmed + binding.offset))
 
     crossing = crossing_of(channel)
     if crossing is None or not crossing.is_open:
         return Uncopied()
-    first = crossing.remaining[0][0] if crossing.remaining else channel.last_seq + 1
-    return Uncopied(stream, first, first)
+    return Uncopied(stream, crossing.remaining[0][0] if crossing.remaining else channel.last_seq + 1)
 
 
 def surplus_behind_source(channel: Channel, mark: MoveMark) -> int:
-    """Return by how many messages a channel has outgrown its source's position since the move. Pure.
+    """Return by how many messages a channel has outgrown its source's position since the move.
 
     The stream lacks that many: it was recreated or has lost its end, or clients have published to the channel.
     """
@@ -46,7 +39,7 @@ def surplus_behind_source(channel: Channel, mark: MoveMark) -> int:
 
 
 def lasting_surplus(channel: Channel, mark: MoveMark) -> int:
-    """Return `surplus_behind_source`, or 0 while the source is still taking over from a mirror. Pure.
+    """Return `surplus_behind_source`, or 0 while the source is still taking over from a mirror.
 
     It is also 0 if the stream was recreated after the move, because the mark's offset does not apply to the new one.
     """
@@ -62,23 +55,8 @@ def lasting_surplus(channel: Channel, mark: MoveMark) -> int:
     return surplus_behind_source(channel, mark)
 
 
-def safe_behind_source(channel: Channel, mark: MoveMark) -> int:
-    """Return the sequence up to which the stream of the channel's source has a moved durable's jobs, or 0. Pure."""
-    binding, crossing = binding_of(channel), current_crossing(channel, mark.stream)
-    if binding is not None and crossing is not None and crossing.is_open:
-        return _safe_in_crossing(channel, mark, binding, crossing)
-    if surplus_behind_source(channel, mark):  # nothing records which jobs those are
-        return 0
-    if binding is None or binding.stream != mark.stream:
-        return channel.last_seq
-    last = channel.last_seq
-    if not binding.reversed_at:  # what the stream lacks is not recorded yet
-        last = min(last, _first_after_checkpoint(channel, binding) - 1)
-    return before_losses(last, binding, mark, channel.first_seq)  # those of the former mirror
-
-
-def _safe_in_crossing(channel: Channel, mark: MoveMark, binding: Binding, crossing: Crossing) -> int:
-    """Return `safe_behind_source` while a crossing is open. Pure.
+def copied_in_crossing(channel: Channel, mark: MoveMark, binding: Binding, crossing: Crossing) -> int:
+    """Return the sequence up to which the stream has a moved durable's jobs while a crossing is open, or 0.
 
     The crossing finishes only after the source has copied all that precedes the appended jobs. A full queue must
     therefore release those, and the copied ones, before that (O1388).
@@ -97,7 +75,7 @@ def _safe_in_crossing(channel: Channel, mark: MoveMark, binding: Binding, crossi
 
 
 def before_losses(last: int, binding: Binding, mark: MoveMark, first_stored: int) -> int:
-    """Return `last`, or the sequence before the first job of a moved durable that the stream is known to lack. Pure.
+    """Return `last`, or the sequence before the first job of a moved durable that the stream is known to lack.
 
     A loss does not count if it precedes the consumer's start, was accepted, or is no longer in the channel either.
     """

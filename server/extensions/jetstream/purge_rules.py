@@ -1,0 +1,50 @@
+"""Decides which streams this server purges, and how much of them it would like to remove (O1300). Pure."""
+
+import math
+from typing import Final
+
+from server.config.channel_limits import EffectiveLimits
+from server.extensions.jetstream.streams import Info, channel_of, is_managed
+
+PARTS: Final = 8
+"""A purge costs several fsyncs, so it waits until it can remove one of this many parts of the stream."""
+
+NEARLY_FULL: Final = 0.75
+"""The share of its limit from which a stream that refuses publishes is purged as soon as one message can go."""
+
+
+def is_trimmed(config: Info, channel: str, limits: EffectiveLimits) -> bool:
+    """Return False for a stream that is not the channel's own, or that has been handed over to the operator."""
+    if channel_of(config) != channel or config["retention"] != "limits":
+        return False
+    would_stay_full = limits.refuse_when_full and config["discard"] == "new"
+    return would_stay_full or is_managed(config, "max_bytes")
+
+
+def first_wanted(info: Info, limits: EffectiveLimits) -> int:
+    """Return the sequence from which a stream's messages fit the channel's limits, judging by their mean size."""
+    state = info["state"]
+    if limits.refuse_when_full:  # half of the stream stays free for new jobs
+        load = 2 * max(_load(state, limits.max_msgs, limits.max_bytes), _refusing_load(info))
+    else:  # JetStream enforces `max_msgs` itself
+        load = _load(state, 0, limits.max_bytes)
+    excess = state["messages"] - math.floor(state["messages"] / load) if load > 1 else 0
+    return int(state["first_seq"] + excess)
+
+
+def is_worth_purging(info: Info, end: int) -> bool:
+    """Return whether to purge the messages before `end` now, rather than wait for more."""
+    state = info["state"]
+    count: int = end - state["first_seq"]
+    return count > 0 and (count >= state["messages"] // PARTS or _refusing_load(info) >= NEARLY_FULL)
+
+
+def _refusing_load(info: Info) -> float:
+    config = info["config"]
+    return _load(info["state"], config["max_msgs"], config["max_bytes"]) if config["discard"] == "new" else 0
+
+
+def _load(state: Info, max_msgs: int, max_bytes: int) -> float:
+    """Return the share of the tighter limit that a stream uses. A limit of 0 or -1 is unlimited."""
+    pairs = ((state["messages"], max_msgs), (state["bytes"], max_bytes))
+    return max((used / limit for used, limit in pairs if limit > 0), default=0)
