@@ -48,8 +48,6 @@ class BridgeStatus(Reply):
     """`closed` or `source` if the channel's publishers have moved to JetStream, and otherwise ""."""
     appending: int = 0
     """The number of the channel's messages that a source has yet to append to the stream. They are not in `lost`."""
-    lacks_max_bytes: bool = False
-    """Whether the stream is known to have no size limit."""
     group: str = ""
     """The cluster group that has the channel. Only `stan-admin` sets it."""
 

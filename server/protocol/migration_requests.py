@@ -1,6 +1,6 @@
-"""The data API's request for what a migration to JetStream must not leave behind. Field names are JSON keys. Pure."""
+"""The data API's requests that check and finish a migration to JetStream. Field names are JSON keys. Pure."""
 
-from server.protocol.data_api import Number, Reply, Request, Text
+from server.protocol.data_api import Flag, Number, Reply, Request, Text
 
 
 class MigratingChannel(Reply):
@@ -67,3 +67,39 @@ class ReadMigration(Request[MigrationPage]):
     """With partitioning, the name of the only server that replies. See `ServerInfo`."""
     after_channel: Number = 0
     after_durable: Number = 0
+
+
+class StreamHandover(Reply):
+    """The settings with which a channel's stream is handed over. A size of 0 means no limit."""
+
+    channel: str
+    stream: str
+    channel_max_bytes: int
+    max_bytes: int = 0
+    former_max_bytes: int = 0
+    retention: str = ""
+    was_done: bool = False
+    """Whether an earlier request has already given the stream these settings."""
+    is_foreign: bool = False
+    """Whether the stream is left alone, because the channel was never mirrored to it."""
+
+
+class PlanHandover(Request[StreamHandover]):
+    """Previews a `HandOverStream` request with the same fields. It cannot tell whether JetStream has the storage."""
+
+    verb = "read.jetstream.finish"
+    channel: Text
+    max_bytes: Number = 0
+    accept_loss: Flag = False
+
+
+class HandOverStream(Request[StreamHandover]):
+    """Gives a channel's stream limits of its own, after which the server neither manages nor purges it."""
+
+    verb = "change.jetstream.finish"
+    is_idempotent = True
+    channel: Text
+    max_bytes: Number = 0
+    """The size limit for the stream if the channel has a higher one or none, or 0."""
+    accept_loss: Flag = False
+    """Whether to proceed although the stream guarantees less than the channel, or the limit evicts a backlog."""

@@ -1,5 +1,7 @@
 """The data API's requests that move a channel's publishers to JetStream. Field names are JSON keys. Pure."""
 
+from pydantic import Field
+
 from server.protocol.data_api import Flag, Reply, Request, Text
 
 
@@ -22,6 +24,8 @@ class PublishersMove(Reply):
     """`BridgeStatus.lost`. It is stored, so a new leader reports it too."""
     trouble: str = ""
     """The error that currently delays the move, or ""."""
+    notes: list[str] = Field(default=[])
+    """What the operator should know before the move. Only a preview has any."""
 
 
 class PlanPublishersMove(Request[PublishersMove]):

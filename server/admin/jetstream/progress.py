@@ -32,32 +32,35 @@ from server.nats.address import parse
 from server.protocol.data_requests import ServerInfo
 from server.protocol.migration_requests import ReadMigration
 
+Leave = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="PATTERN",
+        help="Channels that are left behind on purpose, with their durables. Repeat the option for several.",
+    ),
+]
+Partitions = Annotated[
+    int,
+    typer.Option(
+        min=0,
+        metavar="COUNT",
+        show_default=False,
+        help="Number of partitions that must respond. Required with partitioning without cluster groups.",
+    ),
+]
+
 
 @with_connection_options
 def progress(
     address: ClusterAddress,
     is_all: Annotated[bool, typer.Option("--all", help="Also list the channels and durables that are done.")] = False,
-    leave: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="PATTERN",
-            help="Channels that are left behind on purpose, with their durables. Repeat the option for several.",
-        ),
-    ] = None,
+    leave: Leave = None,
     accept_loss: Annotated[
         bool,
         typer.Option("--accept-loss", help="Only warn of lost messages, and of weaker streams and consumers."),
     ] = False,
     groups: Groups = "",
-    partitions: Annotated[
-        int,
-        typer.Option(
-            min=0,
-            metavar="COUNT",
-            show_default=False,
-            help="Number of partitions that must respond. Required with partitioning without cluster groups.",
-        ),
-    ] = 0,
+    partitions: Partitions = 0,
     as_json: AsJson = False,
 ) -> None:
     """Show what is left of the migration, and whether it is safe to finish.
@@ -67,7 +70,18 @@ def progress(
 
     The exit status is 0 only if no STAN client is connected, every durable has moved and its consumer exists, and every
     channel has a source. A channel that receives dead letters needs only a complete mirror. Warnings do not count.
+    No stream or consumer may guarantee less than its channel. The last step is then `jetstream finish`.
     """
+    report = check_migration(address, leave, groups, partitions, accept_loss=accept_loss)
+    show_report(report, is_all=is_all, as_json=as_json)
+    if not report.is_finished:
+        raise typer.Exit(1)
+
+
+def check_migration(
+    address: ClusterAddress, leave: Sequence[str] | None, groups: str, partitions: int, *, accept_loss: bool
+) -> MigrationReport:
+    """Check all servers as the options of `progress` say, or exit."""
     for pattern in leave or ():
         if not is_pattern(pattern):
             fail(f"--leave cannot be {quote(pattern)}, allowed: {PATTERN_ALLOWED}", status=2)
@@ -76,13 +90,21 @@ def progress(
     report = run_linked(
         address, lambda data: collect(data, group_names, partitions, leave or (), commands_for(address))
     )
+    options = [f"--leave={pattern}" for pattern in leave or ()]
+    if groups:
+        options.append(f"--groups={groups}")
+    if partitions:
+        options.append(f"--partitions={partitions}")
     if accept_loss:
+        options.append("--accept-loss")
         report = replace(report, rows=with_accepted_losses(report.rows))
+    return replace(report, last_step=commands_for(address).request("jetstream finish", options=options))
+
+
+def show_report(report: MigrationReport, *, is_all: bool, as_json: bool) -> None:
     show(report.document(), as_json=as_json, render=lambda: render(report, is_all=is_all), wraps=False)
     for error in report.errors:
         warn(error)
-    if not report.is_finished:
-        raise typer.Exit(1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +115,8 @@ class MigrationReport:
     client_count: int
     errors: Sequence[str]
     """The reasons why `rows` may be incomplete."""
+    last_step: str = ""
+    """The `finish` command with the same options."""
 
     @property
     def is_finished(self) -> bool:
@@ -202,7 +226,10 @@ def render(report: MigrationReport, *, is_all: bool) -> Group:
     rows = [row for row in report.rows if is_all or row.state != DONE]
     lines = [f"warning: {_name(row)}: {warning}" for row in report.rows for warning in row.warnings]
     lines += (_total(report, "channel"), _total(report, "durable"), counted(report.client_count, "STAN client"))
-    lines.append("It is safe to finish the migration." if report.is_finished else "The migration is not finished.")
+    if report.is_finished:
+        lines += ("It is safe to finish the migration.", f"The last step, which can be repeated: {report.last_step}")
+    else:
+        lines.append("The migration is not finished.")
 
     parts: list[RenderableType] = [table(rows), ""] if rows else []
     return Group(*parts, *(Text(clean(line)) for line in lines))

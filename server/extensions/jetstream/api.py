@@ -91,7 +91,7 @@ async def if_found(request: Awaitable[dict[str, Any]], code: int = NO_MESSAGE_FO
         return {}
 
 
-async def briefly(waiting: Awaitable[None], timeout_s: float) -> None:
+async def briefly(waiting: Awaitable[object], timeout_s: float) -> None:
     """Await a JetStream operation for a short time, and ignore a timeout or a JetStream error."""
     with suppress(TimeoutError, JetStreamError):
         async with asyncio.timeout(timeout_s):

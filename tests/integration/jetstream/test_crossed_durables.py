@@ -7,11 +7,8 @@ import pytest
 import pytest_asyncio
 
 from server.extensions.jetstream.api import JetStream
-from server.extensions.jetstream.frames import Framer
 from server.nats.dial import Security
-from server.nats.lines import hpub_head
 from server.nats.link import Link
-from server.protocol import stan_pb2 as pb
 from tests.support.clients.durable_scene import DEADLINE_S, Scene
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
@@ -129,53 +126,3 @@ async def test_second_crossing_does_not_hide_the_first(scene):
     start = (await scene.moved("inside", "--accept-loss"))["next"]
     reset_to = (await scene.moved("d", "--back")).get("reset_to", 0)
     assert (start <= 6, reset_to <= 7) == (True, True), (start, reset_to)
-
-
-async def displace(scene):
-    """Give both sides 25 messages, of which the stream's 6 is an early publisher's.
-
-    A running mirror could notice that message before it sends 6 and 7. The test therefore lets it block, and then
-    writes 7 itself, as if that had been in flight from a former leader.
-    """
-    await publish_to_stream(scene, b"early")
-    assert (await admin(scene, "verify", scene.channel)).status == 1
-    await publish(scene, 20)
-
-    async with await RawClient.connect(scene.url, "reader") as client:
-        subscription = await client.subscribe(scene.channel, start=pb.First)
-        await subscription.wait_count(7, timeout_s=DEADLINE_S)
-        stored = subscription.received[6].SerializeToString()
-        await client.close()
-    framer = Framer(hpub_head(scene.channel, "ack"), scene.stream.encode(), 0, MAX_BYTES)
-    assert scene.jetstream.link.write(framer.frames(7, [stored]))
-    await scene.wait_for_stream(7)
-    await admin(scene, "status")  # which ends the mirror's backoff
-    await scene.wait_for_stream(25)
-
-
-@pytest.mark.spec("O1342", "O1393")
-async def test_displaced_message_must_be_exchanged_first(scene):
-    await displace(scene)
-    await scene.use("d", 25, range(1, 26))
-    await scene.use("hasty", 25, range(1, 26))
-
-    assert "move-publishers" in await scene.refusal("d")
-    assert (await scene.moved("hasty", "--accept-loss"))["given_up"] == 1
-
-    await switch(scene)
-    await scene.use("d", 1, (26,))
-    assert (await scene.moved("d"))["next"] == 27
-
-
-@pytest.mark.spec("O1341")
-async def test_switched_stream_gets_a_size_limit_that_evicts_nothing(scene):
-    await switch(scene)
-    assert (await scene.api("STREAM.INFO"))["config"]["max_bytes"] == -1
-    for _ in range(4):
-        await publish_to_stream(scene, bytes(MAX_BYTES // 2))
-
-    async with asyncio.timeout(DEADLINE_S):
-        while (info := await scene.api("STREAM.INFO"))["config"]["max_bytes"] < 0:
-            await asyncio.sleep(0.1)
-    assert info["config"]["max_bytes"] >= MAX_BYTES
-    assert info["state"]["first_seq"] == 1

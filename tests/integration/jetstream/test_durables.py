@@ -33,7 +33,6 @@ CONFIGURATION = """streaming {
       max_deliveries: 3, dead_letters: "dead.{channel}", redelivery_backoff: ["20m", "30m", "40m"]
     }
     test.unacked_messages_survive_the_move: { max_deliveries: 1 }
-    test.full_queue_needs_an_option: { remove_acked: true, refuse_when_full: true }
   } }
 }"""
 
@@ -282,16 +281,6 @@ async def test_unsuitable_stream_is_refused(scene: Scene, settings: dict[str, ob
     assert await scene.consumers() == []
 
 
-@pytest.mark.spec("O1290")
-async def test_full_queue_needs_an_option(scene: Scene) -> None:
-    await scene.publish(1)
-    await scene.use("d", 1, ())
-    assert "--accept-drops" in await scene.refusal("d", "--dry-run")
-    await scene.moved("d", "--keep", "--dry-run")
-    await scene.moved("d", "--accept-drops")
-    assert (await scene.moved("d"))["existed"]
-
-
 @pytest.mark.spec("O1289")
 @pytest.mark.parametrize("group", ["", "g"], ids=["plain", "queue"])
 async def test_missing_consumer_is_recreated_whatever_the_channel_has_removed(scene: Scene, group: str) -> None:
@@ -438,7 +427,7 @@ class Crashing(JetStream):
 async def test_move_that_is_interrupted_after_any_request_is_completed_by_the_next(scene: Scene, kind: str) -> None:
     await scene.publish(5)
     await scene.use("d", 5, (1, 3, 4))
-    words = ("d", "--keep", *(("--deliver-subject", "push.interrupted") if kind == "push" else ()))
+    words = ("d", *(("--deliver-subject", "push.interrupted") if kind == "push" else ()))
     await scene.moved(*words)
     config = (await scene.api("CONSUMER.INFO", "d"))["config"]
     config["metadata"] = {key: value for key, value in config["metadata"].items() if key.startswith("stan_")}
@@ -519,7 +508,7 @@ async def test_interrupted_reset_repeats_no_message(scene: Scene, is_declared: b
     await scene.publish(4)
     await skip_without_reset(scene)
     await scene.use("d", 4, (1, 2))
-    await scene.moved("d", "--keep")
+    await scene.moved("d")
     metadata = (await scene.api("CONSUMER.INFO", "d"))["config"]["metadata"]
     config = start_settings("d", DurablePosition(3)) | {"metadata": metadata}
     for count in range(1, 100):

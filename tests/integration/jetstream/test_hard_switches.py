@@ -98,12 +98,12 @@ def test_stream_that_refuses_a_large_message_gets_no_later_one_before_it(app: Ap
 def test_moved_durable_does_not_keep_the_source_out_of_a_full_work_queue(app: Application) -> None:
     app.create("jobs")
     leave_durable(app, "jobs")
-    assert app.admin("jetstream", "move-durable", "jobs", "d", "--accept-drops", "--yes").status == 0
+    assert app.admin("jetstream", "move-durable", "jobs", "d", "--yes").status == 0
     mirror(app, "jobs")
     block(app, "jobs", "3", "4")
     app.write("jobs", *"abcdefgh")
 
-    move(app, "jobs", "--accept-drops", "--accept-loss", "--timeout", "30s")
+    move(app, "jobs", "--accept-loss", "--timeout", "30s")
     assert payloads(app, "jobs") == "1 2 x a b c d e f g h 3 4"
 
 
@@ -122,7 +122,7 @@ def test_way_back_names_the_messages_that_are_not_appended_yet(app: Application)
 @pytest.mark.spec("O1322", "O1390")
 def test_way_back_past_a_lagging_source_fails_and_the_next_switch_loses_nothing(app: Application) -> None:
     mirror(app, "lagging")
-    move(app, "lagging", "--accept-drops")
+    move(app, "lagging")
     app.write("lagging", "x")
     trouble(app, "lagging", "full")
     text = refusal(app, "lagging", "--back")
@@ -133,7 +133,7 @@ def test_way_back_past_a_lagging_source_fails_and_the_next_switch_loses_nothing(
     assert all(part in text for part in ("the channel lacks 1 message", "without --back")), text
     assert app.admin("channels", "purge", "lagging", "--yes").status == 0
     assert app.publish("lagging", "3") == ""
-    move(app, "lagging", "--accept-drops")
+    move(app, "lagging")
     assert payloads(app, "lagging") == "x 3"
     assert app.copied("lagging", 4) == (["3", "x"], [])
 

@@ -117,7 +117,7 @@ def test_verify_reports_each_channel(app: Application) -> None:
 
 @pytest.mark.spec("O1363")
 def test_publishers_move_only_after_an_outbox_is_forwarded(app: Application) -> None:
-    command = ("jetstream", "move-publishers", "full", "--accept-drops", "--yes")
+    command = ("jetstream", "move-publishers", "full", "--yes")
     assert app.publish("full", "x") == ""
     fill(app, ["copied.plain"])
     app.admin("messages", "copy", "copied.plain", "full")  # the target has room for only one of the two

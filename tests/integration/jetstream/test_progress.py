@@ -129,7 +129,7 @@ def test_a_work_queue_moves_by_the_suggested_commands(tmp_path):
         assert both["state"] == "both"
         follow(both)
 
-        assert app.admin("jetstream", "move-durable", "orders", "billing", "--keep", "--yes").status == 0
+        assert app.admin("jetstream", "move-durable", "orders", "billing", "--yes").status == 0
         _status, rows = progress(app)
         (warning,) = rows["billing"]["warnings"]
         follow({"next": warning.split("`")[1]})

@@ -22,7 +22,7 @@ from tests.support.servers.work_queues import wait_stored
 def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
     """A server with an embedded JetStream. Each test uses its own channels."""
     directory = tmp_path_factory.mktemp("publishers")
-    mirrored = ["orders", "busy", "gone", "interest", "full", "small", "dead", "written"]
+    mirrored = ["orders", "busy", "gone", "interest", "crowded", "full", "small", "dead", "written"]
     limits = 'store_limits { channels { small { max_msgs: 3 }, failing { max_deliveries: 2, dead_letters: "dead" } } }'
     options = configure(directory / "stan.conf", ["fed"], jetstream=f"mirror: {json.dumps(mirrored)}", streaming=limits)
     with ServerProcess(directory=directory / "data", options=options) as server:
@@ -32,7 +32,8 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
 @pytest.mark.spec("O1320", "O1322")
 def test_publishers_move_to_the_stream_and_back(app: Application) -> None:
     mirror(app, "orders")
-    move(app, "orders", "--dry-run")
+    preview = run(app, "orders", "--dry-run")
+    assert (preview.status, "sync_interval" in preview.err) == (0, True)
     assert app.publish("orders", "3") == ""
 
     move(app, "orders")
@@ -80,16 +81,18 @@ def test_refused_switch_leaves_the_channel_open(app: Application) -> None:
     assert "has a `source` entry" in refusal(app, "fed", "--back", "--force")
 
     app.create("interest", retention="interest")
+    app.create("crowded", max_consumers=1)
     app.create("full", discard="new", max_msgs=2)
     assert app.publish("plain", "1") == ""
-    for channel in ("dead", "interest", "full", "small"):
+    for channel in ("dead", "interest", "crowded", "full", "small"):
         mirror(app, channel)
     block(app, "small", "3", "4")
     app.write("small", "y")
     reasons = {
         "plain": "add it to jetstream.mirror",
         "dead": "receives dead letters",
-        "interest": 'retention policy "interest"',
+        "interest": 'retention is "interest"',
+        "crowded": "--max-consumers",
         "full": 'discard policy "new"',
         "small": "--accept-loss",
     }

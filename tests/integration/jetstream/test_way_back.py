@@ -295,7 +295,7 @@ async def test_online_durable_is_refused(scene):
 
 @pytest.mark.spec("O1294")
 async def test_output_says_what_happens_to_the_consumer(scene):
-    assert "it already existed" in (await scene.move("d", "--keep")).out
+    assert "it already existed" in (await scene.move("d", "--yes")).out
     await scene.api("CONSUMER.DELETE", "d")
     assert "recreates the missing pull consumer" in (await scene.move("d", "--dry-run")).out
     assert "has been recreated" in (await scene.move("d", "--yes")).out
@@ -303,7 +303,7 @@ async def test_output_says_what_happens_to_the_consumer(scene):
     await scene.use("d", 8, (3,))  # the resume clears the mark
     assert "--adopt" in await scene.refusal("d")
     assert "uses the existing" in (await scene.move("d", "--adopt", "--dry-run")).out
-    assert "pass --yes" in (await scene.move("d", "--replace", "--keep")).err
+    assert "pass --yes" in (await scene.move("d", "--replace")).err
     await scene.api("STREAM.MSG.DELETE", seq=5)
     assert "--accept-loss" in await scene.refusal("d", "--replace", "--dry-run")
     assert "gives up at most 1 message" in (await scene.move("d", "--replace", "--accept-loss", "--yes")).out
@@ -343,7 +343,6 @@ async def test_removal_warns_if_the_work_queue_would_wait_for_the_moved_durable(
     async with scene_of(url, "queue.full") as scene:
         await scene.publish(2)
         await scene.use("d", 2, (1,))
-        assert "--accept-drops" in await scene.refusal("d")
-        await scene.moved("d", "--accept-drops")
+        await scene.moved("d")
         done = await admin(scene, "durables", "rm", scene.channel, "d", "--dry-run")
         assert '`keep_for` lists "d"' in done.err, done

@@ -9,8 +9,9 @@ import pytest
 
 from server.broker.channels import ChannelBridge
 from server.extensions.data_api.service import DataApi
-from server.extensions.jetstream import backlog_comparison, stream_view
+from server.extensions.jetstream import backlog_comparison, displacement, stream_view
 from server.extensions.jetstream.api import JetStreamError
+from server.extensions.jetstream.binding import BINDING_KEY, Binding
 from server.extensions.jetstream.commands import POLL_S, handlers
 from server.extensions.jetstream.consumers import CONSUMER_NOT_FOUND
 from server.extensions.jetstream.moved_consumers import WATCH_INTERVAL_S, MovedConsumers
@@ -115,6 +116,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
             jetstream=bridge,
             complete=bridge.refresh,
             mirror_of=lambda _: bridge,
+            running=lambda _: bridge,
             moved_consumers=bridge.watch,
             finished_jobs=SimpleNamespace(removed=lambda *_: range(0)),
             differences=differences,
@@ -450,6 +452,17 @@ def test_all_differences_are_listed_at_once_and_can_be_accepted(leader: Leader, 
     assert mark_of(leader) is None
 
     assert "result" in move(leader, adopt=True, accept_loss=True)
+
+
+@pytest.mark.spec("O1342", "O1387")
+def test_displaced_message_must_be_given_up(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def read_foreign(*_: object) -> AsyncIterator[list[StreamMessage]]:
+        yield [StreamMessage(101, 0, b"foo", b"", b"early")]
+
+    monkeypatch.setattr(displacement, "read_batches", read_foreign)
+    leader.channel("foo").extension_state[BINDING_KEY] = Binding("foo", 100).with_loss(101, 101).encode()
+    assert "took the place of 1 of the channel's messages" in move(leader)["error"]
+    assert move(leader, accept_loss=True)["result"] == MOVED
 
 
 def test_fields_that_the_previous_release_always_sends_are_ignored(leader: Leader) -> None:

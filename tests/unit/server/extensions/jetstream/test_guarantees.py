@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from server.config.channel_limits import EffectiveLimits
-from server.extensions.jetstream.guarantees import Promise, differences, evictions
+from server.extensions.jetstream.guarantees import Guarantees, differences, evictions
 
 pytestmark = pytest.mark.spec("O1640")
 
 LIMITS = EffectiveLimits(max_subs=0, max_msgs=100, max_bytes=1000, max_age_ns=0, max_inactivity_ns=0)
-CHANNEL = Promise(LIMITS, replicas=1, is_on_disk=True, finished={})
+CHANNEL = Guarantees(LIMITS, replicas=1, is_on_disk=True, finished={})
 QUEUE = CHANNEL._replace(limits=replace(LIMITS, refuse_when_full=True))
 
 STREAM = {
@@ -34,7 +34,7 @@ def keys(found):
 
 
 @pytest.mark.parametrize(
-    ("promise", "changes", "expected"),
+    ("guarantees", "changes", "expected"),
     [
         (CHANNEL, {}, set()),
         (QUEUE, {}, set()),
@@ -53,8 +53,8 @@ def keys(found):
         (QUEUE, {"discard": "new", "max_msgs_per_subject": 5, "discard_new_per_subject": True}, set()),
     ],
 )
-def test_stream_settings(promise, changes, expected):
-    assert keys(differences(promise, STREAM | changes, CONSUMER)) == expected
+def test_stream_settings(guarantees, changes, expected):
+    assert keys(differences(guarantees, STREAM | changes, CONSUMER)) == expected
 
 
 @pytest.mark.parametrize(
@@ -75,8 +75,8 @@ def test_consumer_settings(changes):
 
 
 def test_consumer_may_do_what_its_channel_does():
-    promise = CHANNEL._replace(limits=replace(LIMITS, max_deliveries=5), is_on_disk=False)
-    assert not differences(promise, STREAM, CONSUMER | {"max_deliver": 5, "mem_storage": True})
+    guarantees = CHANNEL._replace(limits=replace(LIMITS, max_deliveries=5), is_on_disk=False)
+    assert not differences(guarantees, STREAM, CONSUMER | {"max_deliver": 5, "mem_storage": True})
 
 
 def test_way_out_is_an_edit_only_where_jetstream_allows_one():
