@@ -7,7 +7,6 @@ which of its losses are of this kind.
 
 from contextlib import aclosing
 
-from server.errors import ServerError
 from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.binding import Binding, binding_of
 from server.extensions.jetstream.frames import stamp_of
@@ -16,14 +15,15 @@ from server.extensions.jetstream.reading import read_batches
 from store.machine.state import Channel
 
 
-async def require_none_displaced(jetstream: JetStream, channel: Channel) -> None:
-    """Refuse a move that would make the loss of displaced messages final (O1387). Raises ServerError."""
-    if count := await count_displaced(jetstream, channel):
-        raise ServerError(
-            f"under release 0.16.0, another publisher took the place of {count} of the channel's messages in the"
-            " stream, so each side lacks as many of the other's (see `stan-admin jetstream status`): pass --accept-loss"
-            " to give them up"
-        )
+async def displacement_refusal(jetstream: JetStream, channel: Channel) -> str:
+    """Return the refusal of a move that would make the loss of displaced messages final (O1387), or ""."""
+    if not (count := await count_displaced(jetstream, channel)):
+        return ""
+    return (
+        f"under release 0.16.0, another publisher took the place of {count} of the channel's messages in the stream, so"
+        " each side lacks as many of the other's (see `stan-admin jetstream status`): pass --accept-loss to give them"
+        " up"
+    )
 
 
 async def count_displaced(jetstream: JetStream, channel: Channel) -> int:

@@ -70,7 +70,7 @@ async def test_plain_durable_becomes_a_consumer(scene: Scene, servers: tuple[Nat
     plan = await scene.moved("d", "--dry-run")
     expected = {"consumer": "d", "stream": scene.stream, "next": 2}
     settings = {"ack_wait_ns": ACK_WAIT_S * S, "max_ack_pending": 4, "max_deliver": -1, "backoff_ns": []}
-    assert plan.items() >= (expected | settings | {"dry_run": True, "keep": False, "pending": plan["unacked"]}).items()
+    assert plan.items() >= (expected | settings | {"dry_run": True, "pending": plan["unacked"]}).items()
     assert 'creates the pull consumer "d"' in (await scene.move("d", "--dry-run")).out
     assert await scene.consumers() == []
     for words, error in (
@@ -251,17 +251,17 @@ async def test_interest_stream_suits_only_durables_whose_backlog_it_has(scene: S
     await scene.publish(2)
     for durable in ("first", "second", "late"):
         await scene.use(durable, 2, (1, 2))
-    await scene.moved("first")
+    await scene.moved("first", "--accept-loss")
     await scene.publish(4)
     await scene.wait_for_stream(6)
-    await scene.moved("second", "--dry-run")
-    await scene.moved("second")
+    await scene.moved("second", "--accept-loss", "--dry-run")
+    assert "given_up" not in await scene.moved("second", "--accept-loss")
     assert [await scene.drain(name) for name in ("first", "second")] == [[3, 4, 5, 6]] * 2
 
     async with asyncio.timeout(DEADLINE_S):
         while (await scene.api("STREAM.INFO"))["state"]["messages"]:
             await asyncio.sleep(0.02)
-    assert "lacks 4 messages" in await scene.refusal("late")
+    assert (await scene.moved("late", "--accept-loss"))["given_up"] == 4
 
 
 @pytest.mark.spec("O1290")

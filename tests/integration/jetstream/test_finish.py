@@ -1,14 +1,12 @@
 """`stan-admin jetstream finish` gives the streams limits of their own, without removing what is still needed."""
 
-import asyncio
 from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads
+from tests.support.clients.jetstream import Application, configure, jetstream_in, payloads
+from tests.support.clients.moved_queues import create_durables, work
 from tests.support.clients.publisher_moves import mirror, move, refusal, update
-from tests.support.clients.raw_client import RawClient
-from tests.support.network.raw_nats import RawNats
 from tests.support.servers.server_process import ServerProcess
 
 MB = 1024 * 1024
@@ -27,21 +25,6 @@ def config_of(app: Application, stream: str) -> dict:
 def add_consumer(app: Application, stream: str) -> None:
     config = {"durable_name": "app", "ack_policy": "explicit"}
     app.api(f"CONSUMER.CREATE.{stream}.app", stream_name=stream, config=config)
-
-
-async def work(url: str, consumer: str, count: int) -> None:
-    async with await RawNats.connect(url) as nats:
-        jobs = asyncio.Queue()
-        nats.subscribe("pulled", jobs.put_nowait)
-        nats.publish(f"$JS.API.CONSUMER.MSG.NEXT.{consumer}", b"%d" % count, reply="pulled")
-        for _ in range(count):
-            await nats.request((await asyncio.wait_for(jobs.get(), TIMEOUT_S)).reply, b"+ACK")
-
-
-async def leave_durable(url: str, channel: str) -> None:
-    async with await RawClient.connect(url, "worker") as client:
-        await client.close_subscription(await client.subscribe(channel, durable_name="d"))
-        await client.close()
 
 
 @pytest.mark.spec("O1641", "O1642", "O1643")
@@ -72,7 +55,7 @@ def test_streams_get_the_limits_that_jetstream_can_reserve(tmp_path: Path) -> No
         app.write("a", "x" * 1000, "y" * 1000)
         assert 'consumer "app" has not acknowledged' in finish(app, "--max-bytes", "1500", status=1)
         assert len(payloads(app, "a").split()) == 4
-        asyncio.run(work(nats.url, "a.app", 3))
+        work(app, "a", "app", 3)
         finish(app, "--max-bytes", "1500")
         assert payloads(app, "a") == "y" * 1000
 
@@ -87,12 +70,12 @@ def test_work_queue_keeps_its_unfinished_jobs_and_its_backpressure(tmp_path: Pat
     options = configure(tmp_path / "stan.conf", [], jetstream='mirror: [">"]', streaming=limits)
     with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options) as server:
         app = Application(nats.url)
-        asyncio.run(leave_durable(nats.url, "jobs"))
+        create_durables(app, "jobs", "d")
         mirror(app, "jobs")
         mirror(app, "unstaffed")
         assert app.admin("jetstream", "move-durable", "jobs", "d", "--yes").status == 0
         move(app, "jobs", "unstaffed")
-        asyncio.run(work(nats.url, "jobs.d", 1))
+        work(app, "jobs", "d", 1)
 
         assert "would drop unfinished jobs" in finish(app, status=1)
         assert (payloads(app, "jobs"), payloads(app, "unstaffed")) == ("2", "1 2")
@@ -100,7 +83,7 @@ def test_work_queue_keeps_its_unfinished_jobs_and_its_backpressure(tmp_path: Pat
         finish(app)
 
         app.write("jobs", "3", "4", "5", "6")
-        asyncio.run(work(nats.url, "jobs.d", 5))
+        work(app, "jobs", "d", 5)
         server.restart()
         app.write("jobs", "7")
         done = app.admin("jetstream", "progress")

@@ -9,7 +9,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in
-from tests.support.clients.publisher_moves import block, mirror, move, refusal
+from tests.support.clients.publisher_moves import block, mirror, move, refusal, update
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import fetch
@@ -61,7 +61,7 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
     options = configure(tmp_path / "stan.conf", ["orders"], jetstream='mirror: ["dead.>"]', streaming=limits)
     with jetstream_in(tmp_path) as nats:
         app = Application(nats.url)
-        app.create("orders", "1", "2", "3", max_msgs=5)
+        app.create("orders", "1", "2", "3")
         with ServerProcess(nats_url=nats.url, options=options, monitoring=True) as server:
             for channel in ("dead.orders", "scratch"):
                 app.publish(channel, "1")
@@ -91,6 +91,9 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
             assert consumer_metrics(server) == ["problem consumer_missing 1"]
             follow(rows["billing"])
 
+            update(app, "orders", max_msgs=5)
+            status, rows = progress(app, *LEAVE)
+            assert (status, rows["orders"]["state"]) == (1, "weaker")
             for last in (5, 7):  # in steps, so that the source misses nothing
                 app.write("orders", "x", "y")
                 app.settled("orders", last)
@@ -129,12 +132,11 @@ def test_a_work_queue_moves_by_the_suggested_commands(tmp_path):
         assert both["state"] == "both"
         follow(both)
 
-        assert app.admin("jetstream", "move-durable", "orders", "billing", "--yes").status == 0
-        _status, rows = progress(app)
-        (warning,) = rows["billing"]["warnings"]
-        follow({"next": warning.split("`")[1]})
         follow(progress(app)[1]["orders"])
-        assert progress(app, "--accept-loss")[0] == 0
+        done = app.admin("jetstream", "progress")
+        assert done.status == 0
+        follow({"next": done.out.partition("can be repeated: ")[2]})
+        assert app.api("STREAM.INFO.orders")["config"]["retention"] == "interest"
 
 
 @pytest.mark.spec("O1351")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.clients.jetstream import Application, configure, jetstream_in, payloads, trouble
+from tests.support.clients.moved_queues import create_durables, work
 from tests.support.clients.publisher_moves import MOVED, block, mirror, move, refusal, run, update
 from tests.support.clients.raw_client import RawClient
 from tests.support.monitoring.pages import wait_page
@@ -191,56 +192,29 @@ def test_next_leader_runs_the_source(tmp_path: Path) -> None:
 
 
 @pytest.mark.spec("O1320", "O1322", "O1324")
-def test_work_queue_keeps_its_jobs_while_new_leaders_continue_from_each_phase(tmp_path: Path) -> None:
-    """A failing fsync holds the switch in the first phase, and a full stream holds it in the second."""
+def test_work_queue_keeps_its_jobs_while_new_leaders_continue_an_exchange(tmp_path: Path) -> None:
     limits = "store_limits { channels { jobs { remove_acked: true } } }"
     options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["jobs"]', streaming=limits)
     with ServerProcess(directory=tmp_path / "data", monitoring=True, options=options) as server:
         app = Application(server.url)
-
-        async def subscribe() -> None:
-            async with await RawClient.connect(server.url, "worker") as client:
-                await client.close_subscription(await client.subscribe("jobs", durable_name="d"))
-
-        def assert_stored(count: int, last: int) -> None:
-            asyncio.run(wait_stored(server, "jobs", count, last))
-
-        def begin_move() -> None:
-            mark = server.mark()
-            assert "unfinished" in refusal(app, "jobs", "--timeout", "1s")
-            server.wait_for_log("refuses publishes", since=mark)
-            assert (app.statuses()["jobs"]["phase"], app.publish("jobs", "refused")) == ("closed", MOVED)
-
-        asyncio.run(subscribe())
+        create_durables(app, "jobs", "d")
         assert app.admin("jetstream", "move-durable", "jobs", "d", "--yes").status == 0
         mirror(app, "jobs")
-        assert_stored(0, last=2)
-        (stream,) = (tmp_path / "data").glob("**/streams/jobs")
-        (obstacle := stream / "meta.unreadable").mkdir()
-        assert app.publish("jobs", "3") == ""
-        server.wait_for_log("cannot fsync")
+        assert work(app, "jobs", "d", 2) == ["1", "2"]
+        block(app, "jobs", "3", "4")
+        update(app, "jobs", subjects=["elsewhere"])
+        assert "unfinished" in refusal(app, "jobs", "--timeout", "1s")
+        trouble(app, "jobs", "cannot append")
 
-        begin_move()
-        move(app, "jobs", "--back")
-        app.settled("jobs", 3)
-        block(app, "jobs", "4", "5")
-        begin_move()
-        assert_stored(3, last=5)
-
-        update(app, "jobs", discard="new", max_msgs=4)
         server.kill()
-        obstacle.rmdir()
         server.start()
-        trouble(app, "jobs", "maximum messages")
+        trouble(app, "jobs", "cannot append")
         status = app.statuses()["jobs"]
         assert (status["phase"], status["appending"]) == ("source", 2)
         url = f"{server.monitoring_url}/streaming/channelsz?channel=jobs"
-        assert wait_page(url, lambda page: page["last_seq"] == 6)["first_seq"] <= 4
+        assert wait_page(url, lambda page: page["last_seq"] == 5)["first_seq"] <= 3
 
-        server.kill()
-        server.start()
-        trouble(app, "jobs", "maximum messages")
-        update(app, "jobs", max_msgs=100)
-        assert not app.settled("jobs", 6).get("lost")
-        assert payloads(app, "jobs") == "1 2 3 x 4 5"
-        assert_stored(0, last=6)
+        update(app, "jobs", subjects=["jobs"])
+        assert not app.settled("jobs", 5).get("lost")
+        assert work(app, "jobs", "d", 3) == ["x", "3", "4"]
+        asyncio.run(wait_stored(server, "jobs", 0, 5))
