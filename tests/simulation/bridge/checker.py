@@ -6,7 +6,9 @@ Every payload is unique. A message counts as acknowledged once it is committed, 
   or by what a source has yet to append. Losses under an earlier offset are matched by their number.
 - `duplicate`: no message is in the stream twice, or in the channel twice.
 - `foreign`, `misrouted`: the stream has no messages of another cluster, and no other JetStream has any of this one.
-- `edited`: once a source has attached, the server neither changes the stream's limits nor removes its messages.
+- `edited`: once a source has attached, the server sets no limit that removes messages from the stream.
+- `purged`: a purge removes neither a message that the channel has or has yet to copy, nor an unfinished job.
+- `released`: a work queue keeps each job of a moved durable until the durable's consumer has acknowledged it.
 - `inactivity`, B471: neither `max_inactivity` nor `remove_acked` deletes a message that is waiting for the mirror.
 - `verify`: the range that `verify` reports as equal is equal.
 - `consumer`: a moved consumer delivers the messages that its durable would have, also after it was recreated.
@@ -29,6 +31,7 @@ The checker excuses only the cases of which the server has no evidence:
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -37,7 +40,7 @@ from server.admin.jetstream.verify import Summary
 from server.protocol.bridge_status import BridgeStatus
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
-from store.machine.state import Result
+from store.machine.state import Result, Subscription
 from store.machine.tail import Block
 from tests.simulation.host import EPOCH_NS, Process
 from tests.simulation.simulation import Simulation
@@ -85,6 +88,8 @@ class Timeline:
     """Whether the present channel was seen to be copied to or from the stream."""
     named: frozenset[bytes] = frozenset()
     """The payloads that a status has named as lost."""
+    moved: dict[str, frozenset[bytes]] = field(default_factory=dict)
+    """The consumer of each moved durable, and the payloads that the durable did not need when it moved."""
 
     def copy(self) -> Timeline:
         return replace(self, messages=list(self.messages))
@@ -124,8 +129,12 @@ class Checker:
         """The stream sequences that were written between a backup and its restore."""
         self._leaders: dict[bytes, Process | None] = {}
         """The leader at the time when each payload was first applied."""
-        self._edits: int | None = None
-        """The number of the model's edits when a source was first seen to work."""
+        self._has_had_source = False
+        self._offences: list[tuple[str, str, list[bytes]]] = []
+        """The arguments of `_forbid` for the requests that have removed messages. The next check raises them."""
+        self.finished: defaultdict[str, set[bytes]] = defaultdict(set)
+        """The payloads that the worker of each JetStream consumer has acknowledged."""
+        models[0].on_removal = self._removed
 
     @property
     def stream(self) -> Stream:
@@ -164,6 +173,9 @@ class Checker:
             removed = [one for one in line.held() if one.seq < channel.first_seq]
             self._world.counts["removals by ack"] += len(removed)
             _forbid("B471", "acks removed messages that were not copied", self._uncopied(removed))
+            jobs = self._unfinished({one.data for one in removed})
+            _forbid("released", "the channel removed jobs that a consumer has not finished", jobs)
+        self._note_moves(one for one in state.consumers_of(channel) if one.moved)
         line.channel, line.first_seq = (group, channel.channel_id), channel.first_seq
         for result in results:
             if isinstance(result, Block) and result.channel_id == channel.channel_id:
@@ -179,13 +191,39 @@ class Checker:
                 self._source_works()
             line.is_linked |= any(one.data in mirrored for one in current)
 
+    def _note_moves(self, durables: Iterable[Subscription]) -> None:
+        line, before = self.timeline, self.timeline.moved
+        line.moved = {}
+        for durable in durables:
+            done = (one.data for one in line.current() if one.seq <= durable.floor or one.seq in durable.acked)
+            line.moved[durable.moved.consumer] = before.get(durable.moved.consumer) or frozenset(done)
+
+    def _unfinished(self, payloads: set[bytes]) -> list[bytes]:
+        """Return those of `payloads` that the consumer of a moved durable has yet to finish."""
+        moved = self.timeline.moved
+        return sorted({data for name, done in moved.items() for data in payloads - done - self.finished[name]})
+
+    def _removed(self, verb: str, messages: list[Stored]) -> None:
+        """Judge a request of the server that has removed `messages` from the stream."""
+        line, payloads = self.timeline, {one.packet.data for one in messages if one.packet.data}
+        self._world.note(f"{verb} removed {sorted(payloads)}")
+        if verb == "PURGE":
+            self._world.counts["purged messages"] += len(messages)
+            uncopied = {one.packet.data for one in self._published(math.inf)} - {one.data for one in line.messages}
+            needed = payloads & ({one.data for one in line.held()} | uncopied)
+            jobs = self._unfinished(payloads & {one.data for one in line.current()})
+            self._offences += [
+                ("purged", "a purge removed messages that the channel has or has yet to copy", sorted(needed)),
+                ("purged", "a purge removed unfinished jobs", jobs if self._world.profile.remove_acked else []),
+            ]
+        elif self._has_had_source:
+            self._offences.append(("edited", "a new limit removed messages from a source's stream", sorted(payloads)))
+
     def _source_works(self) -> None:
         """Record that a source has attached. It need not copy removed messages, unless it replaces a mirror (O732)."""
         if not self.timeline.is_linked:
             self._excused |= {one.packet.data for one in self._published(math.inf) if one not in self.stream.messages}
-        self.timeline.is_linked = True
-        if self._edits is None:
-            self._edits = len(self._models[0].edits)
+        self.timeline.is_linked = self._has_had_source = True
 
     def _deleted(self) -> None:
         line, now = self.timeline, self._time.now
@@ -194,7 +232,7 @@ class Checker:
         if line.channel not in self.doomed:
             _forbid("inactivity", "max_inactivity deleted messages that were not copied", self._uncopied(line.held()))
         self._excused |= {one.packet.data for one in self.stream.history if now - CHECK_AGE_S < one.dropped_at <= now}
-        line.channel, line.deleted_at, line.is_linked = None, now, False
+        line.channel, line.deleted_at, line.is_linked, line.moved = None, now, False, {}
         line.messages = [replace(one, deleted_at=min(one.deleted_at, now)) for one in line.messages]
 
     def restored(self, backup: Timeline, time: float, last_seq: int) -> None:
@@ -253,9 +291,9 @@ class Checker:
         _forbid("foreign", "the stream has messages of another cluster", sorted(self.ledger.invented(in_stream)))
         strays = (one for model in self._models[1:] for stream in model.streams.values() for one in stream.history)
         _forbid("misrouted", "messages went to another JetStream", strays)
-        if self._edits is not None:
-            _forbid("edited", "the server changed a source's stream", self._models[0].edits[self._edits :])
-        elif any(one.is_copy for one in self.timeline.current()):
+        while self._offences:
+            _forbid(*self._offences.pop())
+        if not self._has_had_source and any(one.is_copy for one in self.timeline.current()):
             self._source_works()
 
     def check_status(self, row: BridgeStatus, time: float, unapplied: set[bytes]) -> None:

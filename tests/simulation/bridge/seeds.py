@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Final
@@ -35,6 +36,9 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         command_interval_s=random.choice((0.3, 1.0)),
         remove_acked=random.random() < 0.25,
     )
+    if profile.remove_acked and random.random() < 0.6:
+        full_msgs, full_bytes = random.choice(((8, 0), (30, 0), (0, 1500)))
+        profile = replace(profile, full_msgs=full_msgs, full_bytes=full_bytes)
     return with_reads(profile, seed)
 
 
@@ -77,13 +81,17 @@ class Seed(World):
 
     def _steps(self) -> list[Callable[[], object]]:
         choice, backups = self.random.choice, []
+
+        def work() -> None:
+            self.work(choice((1, 5, 1000)), choice((0.7, 1.0)))
+
         kinds = (
-            [lambda: self.reload(choice((0, 2, 10)), choice((0, 0, 3)), choice((0, 1, 3)))],
+            [lambda: self.reload(choice((0, 2, 10)), choice((0, 0, 3)), choice((0, 1, 3)), choice((0, 0, 600)))],
             [lambda: self.purge(choice((0, 3)))],
             [self.delete],
             [self.reverse],
             [lambda: backups.pop()() if backups else backups.append(self.back_up())],
-            [lambda: self.leave_durable(choice((0.0, 0.7, 1.0))), self.move_durable],
+            [lambda: self.leave_durable(choice((0.0, 0.7, 1.0))), self.move_durable, work, work],
             [self.verify],
         )
         if self.profile.remove_acked:  # only acks remove messages, so that the checker can check every removal

@@ -27,7 +27,8 @@ class _Payload(bytes):
 class _Socket(Socket):
     def handle(self, words: list[str], payload: bytes | None) -> None:
         if words[0] == "HPUB":
-            _, subject, reply, size, _ = words
+            _, subject, *replies, size, _ = words
+            reply = "".join(replies)
             packet = Packet(subject, reply, payload[: int(size)], payload[int(size) :])
             self.network.publish(self, subject, reply, _Payload.of(packet))
         else:

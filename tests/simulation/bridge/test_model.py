@@ -25,12 +25,24 @@ def api(verb: str, **fields: object) -> Packet:
     return Packet(f"$JS.API.{verb}", data=json.dumps(fields).encode() if fields else b"")
 
 
+def batch(random: Random, name: str, batch_id: int, last_seq: int) -> Iterator[Packet]:
+    """Yield an atomic batch that expects the stream to end at `last_seq`. It may have a gap."""
+    numbers = random.choice(((1, 2), (1, 2, 3), (1, 2, 3), (1, 3), (2, 3)))
+    for number in numbers:
+        lines = f"Nats-Batch-Id: {batch_id}\r\nNats-Batch-Sequence: {number}\r\n"
+        lines += f"Nats-Expected-Last-Sequence: {last_seq}\r\n" * (number == 1)
+        lines += "Nats-Batch-Commit: 1\r\n" * (number == numbers[-1])
+        yield Packet(name, headers=f"NATS/1.0\r\n{lines}\r\n".encode())
+
+
 def requests(random: Random, model: Model, name: str) -> Iterator[Packet]:
     """Yield random requests for the stream `name`. Each consumer is deleted before the stream changes again."""
     for number in range(80):
         last = model.streams[name].last_seq if name in model.streams else 0
         seq = max(2, last + random.randint(-4, 3))
         config = {"name": name, "subjects": [name], "max_msgs": random.choice((-1, 2, 6)), "metadata": {f"k{seq}": "v"}}
+        config |= {"max_bytes": random.choice((-1, -1, 400)), "discard": random.choice(("old", "old", "new"))}
+        config["allow_atomic"] = random.random() < 0.8
         expected = (
             f"Sequence: {random.choice((last, last, seq))}\r\nNats-Expected-Stream: {name * random.randint(1, 2)}"
         )
@@ -45,6 +57,8 @@ def requests(random: Random, model: Model, name: str) -> Iterator[Packet]:
             api("STREAM.NAMES", subject=name),
         )
         yield random.choice(choices)
+        if random.random() < 0.2:
+            yield from batch(random, name, number, random.choice((last, last, last, seq)))
         yield api(f"STREAM.INFO.{name}")
         if random.random() < 0.2:
             config = random.choice(

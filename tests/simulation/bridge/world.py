@@ -106,9 +106,10 @@ class World(Simulation):
     def publish_to_stream(self, count: int) -> None:
         for _ in range(count):
             data = b"application:%d" % next(self.numbers)
-            self.checker.ledger.sent[data] = "application"
             self.site.model.receive(Packet(NAME, data=data))
-            self.note(f"published {data!r} as {self.checker.stream.last_seq}")
+            if any(one.packet.data == data for one in self.checker.stream.history[-1:]):
+                self.checker.ledger.sent[data] = "application"
+                self.note(f"published {data!r} as {self.checker.stream.last_seq}")
 
     def publish(self, count: int, wait_s: float = 0.5) -> None:
         self.do(self.send(self.client, count))
@@ -123,16 +124,34 @@ class World(Simulation):
         self.wait(0.2)
         self.do(subscription.end(SUBJECTS.close))
 
+    def work(self, count: int = 1000, ack_share: float = 1.0) -> None:
+        """Let a worker of each moved durable's consumer fetch up to `count` jobs, and finish a share of all it has."""
+        model, stream = self.site.model, self.checker.stream
+        for name in sorted(stream.consumers.keys() & self.checker.timeline.moved.keys()) if self.site.is_up else ():
+            request = json.dumps({"batch": count, "no_wait": True}).encode()
+            model.receive(Packet(f"$JS.API.CONSUMER.MSG.NEXT.{NAME}.{name}", "worker.inbox", data=request))
+            for one in stream.messages:
+                if one.seq in stream.consumers[name].unacked and self.random.random() < ack_share:
+                    self.note(f"{name} finishes {one.packet.data!r}")
+                    self.checker.finished[name].add(one.packet.data)
+                    model.receive(Packet(f"$JS.ACK.{NAME}.{name}.1.{one.seq}", "worker.inbox", data=b"+ACK"))
+
     # ---- changes
 
-    def reload(self, max_msgs: int = 0, max_age_s: int = 0, max_inactivity_s: int = 0) -> None:
-        """Set the channel's limits in all cluster groups."""
-        limits = {"max_msgs": max_msgs, "max_age_ns": max_age_s * 10**9, "max_inactivity_ns": max_inactivity_s * 10**9}
+    def reload(self, max_msgs: int = 0, max_age_s: int = 0, max_inactivity_s: int = 0, max_bytes: int = 0) -> None:
+        """Set the channel's limits in all cluster groups. A profile's limits of a full channel take precedence."""
+        profile = self.profile
+        limits = {
+            "max_msgs": profile.full_msgs or max_msgs,
+            "max_bytes": profile.full_bytes or max_bytes,
+            "max_age_ns": max_age_s * 10**9,
+            "max_inactivity_ns": max_inactivity_s * 10**9,
+            "remove_acked": profile.remove_acked,
+            "refuse_when_full": profile.refuses,
+        }
         self.note(f"-- limits: {limits}")
         for group, name in zip(self.groups, (NAME, "other"), strict=False):
-            group.settings["limits"] = StoreLimits(
-                channels={name: ChannelLimits()}, remove_acked=self.profile.remove_acked, **limits
-            )
+            group.settings["limits"] = StoreLimits(channels={name: ChannelLimits()}, **limits)
             for host in group.hosts.values():
                 if host.process is not None:
                     host.process.loop.call_soon(host.process.reload)
