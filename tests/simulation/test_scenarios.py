@@ -23,7 +23,12 @@ from tests.simulation import (  # noqa: F401  they register their scenarios
     work_queue_defects,
     work_queue_scenarios,
 )
-from tests.simulation.bridge import crossing_scenarios, defects, scenarios  # noqa: F401  they register theirs too
+from tests.simulation.bridge import (  # noqa: F401  they register theirs too
+    crossing_scenarios,
+    defects,
+    hold_scenarios,
+    scenarios,
+)
 from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, planted
 from tests.simulation.network import NetworkFaults

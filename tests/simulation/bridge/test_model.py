@@ -68,6 +68,8 @@ def requests(random: Random, model: Model, name: str) -> Iterator[Packet]:
             for action in random.choices(("create", "update"), k=2) if "durable_name" in config else ("",):
                 config["headers_only"] = random.random() < 0.5
                 yield api(f"CONSUMER.CREATE.{name}.c", stream_name=name, config=config, action=action)
+            if name in model.streams and "c" in model.streams[name].consumers and random.random() < 0.3:
+                yield from (api(f"CONSUMER.RESET.{name}.c", seq=seq + 1), api(f"CONSUMER.PAUSE.{name}.c"))
             yield api(f"CONSUMER.MSG.NEXT.{name}.c", batch=random.randint(1, 4), no_wait=True)
             if name in model.streams and (consumer := model.streams[name].consumers.get("c")) and consumer.unacked:
                 yield Packet(f"$JS.ACK.{name}.c.1.{consumer.passed}.{consumer.delivered}.1.0", data=b"+ACK")
