@@ -310,9 +310,6 @@ class Checker:
         copied = {one.data for one in line.messages} | self._excused
         uncopied = [one for one in self._published(time) if one.packet.data not in copied]
         absent = self._absent([one for one in line.messages if one.time < time and one.data not in unapplied], time)
-        if is_mirror:  # one loss stands for a displaced message and for the one that took its sequence
-            taken = {one.seq + row.offset for one in absent if self._has_latest_offset(one)}
-            uncopied = [one for one in uncopied if one.seq not in taken]
         unnamed, shifted = [], []
         for one in absent:
             if one.seq in _numbers(row.unmirrored, deleted if one.deleted_at < math.inf else ()):

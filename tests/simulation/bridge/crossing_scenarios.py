@@ -57,32 +57,14 @@ def early_publisher(world: World) -> None:
     _assert_exchanged(world)
 
 
-@scenario()
-def displaced_messages(world: World) -> None:
-    """There are more of them than a binding lists, and the stream ends with a mirrored message."""
-    world.publish(2)
-    world.site.crash()
-    world.publish(60)
-    for seq in range(11, 51, 2):
-        _before(world, f"Stan-Sequence: {seq}", lambda: world.publish_to_stream(1))
-    world.site.start()
-    world.catch_up()
-    assert world.status().lost == 20
-    world.reverse()
-    _assert_exchanged(world)
-    world.reverse()
-    world.publish(3)
-    _assert_exchanged(world)
-
-
-def _displace(world: World) -> None:
-    """Let an application take sequence 6 while 6 to 9 are in flight. Return before the mirror has read them back."""
+def _compete(world: World) -> None:
+    """Let an application take sequence 6 while the mirror's batch for 6 to 45 is in flight."""
     world.publish(5)
     world.site.crash()
-    world.publish(4)
-    _before(world, "Stan-Sequence: 6", lambda: world.publish_to_stream(1))
+    world.publish(40)
+    _before(world, "Stan-Sequence: 20", lambda: world.publish_to_stream(1))
     world.site.start()
-    world.until(lambda: world.checker.stream.last_seq == 9, "the mirror did not resume", 30.0)
+    world.until(lambda: world.checker.stream.last_seq > 5, "the mirror did not resume", 30.0)
 
 
 def _kill_leader(world: World) -> None:
@@ -102,71 +84,23 @@ def _assert_switched(world: World) -> None:
 
 
 @scenario()
-def unrecorded_displacement_before_a_source(world: World) -> None:
-    _displace(world)
+def competing_publisher_before_a_source(world: World) -> None:
+    _compete(world)
     world.restart(SOURCE)
-    _assert_exchanged(world)
-
-
-@scenario()
-def unrecorded_displacement_and_a_backlog_before_a_source(world: World) -> None:
-    """The source first lets the mirror finish."""
-    _displace(world)
-    world.publish(3, wait_s=0.1)
-    world.restart(SOURCE)
-    _assert_exchanged(world)
-
-
-@scenario()
-def unrecorded_displacement_before_a_block(world: World) -> None:
-    """The application continues, so a binary search for the last mirrored message would stop at the displaced one."""
-    _displace(world)
-    world.publish_to_stream(3)
-    world.publish(2, wait_s=0.1)
-    world.restart(SOURCE)
-    _assert_exchanged(world)
-
-
-@scenario()
-def unrecorded_displacement_before_a_restart(world: World) -> None:
-    _displace(world)
-    _kill_leader(world)
-    world.catch_up()
-    assert world.status().lost_sequences == ((6, 6),)
-    world.reverse()
     _assert_exchanged(world)
 
 
 @scenario(node_counts=(3,))
-def unrecorded_displacement_before_a_failover(world: World) -> None:
-    _displace(world)
+def competing_publisher_before_a_failover(world: World) -> None:
+    _compete(world)
     _kill_leader(world)
     _assert_switched(world)
 
 
 @scenario()
-def unrecorded_displacement_before_a_switch(world: World) -> None:
-    _displace(world)
+def competing_publisher_before_a_switch(world: World) -> None:
+    _compete(world)
     _assert_switched(world)
-
-
-@scenario(is_clean=False)
-def forced_way_back_between_two_displacing_messages(world: World) -> None:
-    """The channel has room for only the first, and nothing is appended, so the stream ends with a mirrored message."""
-    world.reload(max_msgs=5)
-    _before(world, "Stan-Sequence: 8", lambda: world.publish_to_stream(1))
-    _displace(world)
-    world.catch_up()
-    model = world.site.model
-    receive = model.receive
-    model.receive = lambda packet: None if b"Stan-Appended" in packet.headers else receive(packet)
-    assert not world.move_publishers()
-    assert sum(one.is_copy for one in world.checker.timeline.messages) == 1
-
-    assert world.move_publishers(back=True, force=True)
-    model.receive = receive
-    row = world.status()
-    assert (row.lost, "another publisher" in row.trouble) == (2, True), row
 
 
 @scenario()

@@ -7,7 +7,7 @@ from server.admin.jetstream import status
 from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
-from server.extensions.jetstream import mirror, position_channel, reversal, source, streams
+from server.extensions.jetstream import position_channel, source, streams
 from server.extensions.jetstream.appending import StreamAppender
 from server.extensions.jetstream.backlog_comparison import Differences
 from server.extensions.jetstream.binding import Binding
@@ -30,10 +30,6 @@ def _skip_mirror(state: Any, channel: Any, *others: Any) -> holds.Hold:
 
 async def _find_nothing(*_arguments: object) -> int:
     return 0
-
-
-async def _find_no_range(*_arguments: object) -> list[tuple[int, int]]:
-    return []
 
 
 async def _find_no_difference(*_arguments: object) -> Differences:
@@ -118,24 +114,6 @@ DEFECTS |= {
         lambda: [(source, "capacity_of", lambda *_: Capacity(math.inf, math.inf))],
         "backlog_as_large_as_the_limits",
         ("avoidable",),
-    ),
-    "skipped_displacement": Defect(
-        "a source starts after a message that displaced a mirrored one",
-        lambda: [(source, "displaced", _find_no_range)],
-        "displaced_messages",
-        ("unreported", "avoidable"),
-    ),
-    "trusted_predecessor": Defect(
-        "a new mirror does not read back what the former one had in flight",
-        lambda: [(mirror, "unrecorded_displaced", _find_no_range)],
-        "unrecorded_displacement_before_a_failover",
-        ("unreported",),
-    ),
-    "trusted_mirror": Defect(
-        "a source does not read back what the mirror had in flight",
-        lambda: [(reversal, "unrecorded_displaced", _find_no_range)],
-        "unrecorded_displacement_before_a_source",
-        ("unreported",),
     ),
     "unnoticed_loss_of_copies": Defect(
         "a source does not check that the stream still has the last appended copy",
