@@ -96,7 +96,6 @@ def run_until_it_fails(scenario: str) -> None:
     "O1095",
     "O1330",
     "O1331",
-    "O1513",
     "R21",
 )
 @pytest.mark.slow
