@@ -8,11 +8,13 @@ from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream import position_channel, source, streams
+from server.extensions.jetstream.alignment import Alignment
 from server.extensions.jetstream.appending import StreamAppender
 from server.extensions.jetstream.backlog_comparison import Differences
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.crossing_room import Capacity
 from server.extensions.jetstream.durable_moves import DurableMove
+from server.extensions.jetstream.frames import Framer
 from server.extensions.jetstream.mirrors import Mirrors
 from tests.simulation.defects import DEFECTS, Defect
 
@@ -119,6 +121,24 @@ DEFECTS |= {
         "a source does not check that the stream still has the last appended copy",
         lambda: [(StreamAppender, "_has_lost_end", _find_nothing)],
         "lost_tail_during_an_append",
+        ("unreported", "avoidable"),
+    ),
+    "release_at_the_copy": Defect(
+        "a work queue releases a moved durable's jobs as soon as the stream has them",
+        lambda: [(Mirrors, "finished_to", lambda _mirrors, channel, _mark: channel.last_seq)],
+        "slow_worker_behind_a_mirror",
+        ("released",),
+    ),
+    "purge_beyond_the_channel": Defect(
+        "a purge passes the channel's first message",
+        lambda: [(Alignment, "in_stream", lambda alignment, *_: alignment.last + alignment.offset + 1)],
+        "stream_beyond_the_size_of_its_channel",
+        ("purged",),
+    ),
+    "unconditional_batch": Defect(
+        "a batch does not state the stream's expected last sequence",
+        lambda: [(Framer, "_condition", lambda *_: b"")],
+        "competing_publisher_before_a_source",
         ("unreported", "avoidable"),
     ),
     "acks_overtake_the_mirror": Defect(

@@ -22,18 +22,9 @@ def _switch(world: World) -> None:
     world.settle(lambda: "" if world.move_publishers() else "the publishers have not moved")
 
 
-def _drain(world: World) -> None:
-    """Work until the channel is empty, and check that the consumer has finished every accepted job."""
-    checker = world.checker
-
-    def unrest() -> str:
-        world.work()
-        finished = set().union(*checker.finished.values())
-        if unfinished := checker.ledger.sent.keys() - finished:
-            return f"{len(unfinished)} jobs are unfinished, such as {min(unfinished)!r}"
-        return f"the channel holds {held} finished jobs" if (held := len(checker.timeline.held())) else ""
-
-    world.settle(unrest)
+def _wait_for_room(world: World) -> None:
+    stream = world.checker.stream
+    world.until(lambda: len(stream.messages) <= JOBS_MAX // 2, "the finished jobs were not purged", 30.0)
 
 
 def _require_accepted(world: World, count: int) -> None:
@@ -57,7 +48,7 @@ def slow_worker_behind_a_mirror(world: World) -> None:
     _require_accepted(world, JOBS_MAX)
 
     for _ in range(3):
-        _drain(world)
+        world.drain()
         world.publish(JOBS_MAX)
     _require_accepted(world, 4 * JOBS_MAX)
 
@@ -73,10 +64,10 @@ def slow_worker_behind_a_source(world: World) -> None:
     _require_accepted(world, JOBS_MAX)
 
     for _ in range(3):
-        _drain(world)
-        world.until(lambda: not world.checker.stream.messages, "the finished jobs were not purged", 30.0)
-        world.publish_to_stream(JOBS_MAX)
-    _require_accepted(world, 4 * JOBS_MAX)
+        world.drain()
+        _wait_for_room(world)
+        world.publish_to_stream(JOBS_MAX // 2)
+    _require_accepted(world, JOBS_MAX + 3 * JOBS_MAX // 2)
 
 
 @queue_scenario
@@ -87,7 +78,7 @@ def jetstream_loses_unfinished_jobs(world: World) -> None:
     world.wait(5.0)
     world.site.crash(5)
     world.site.start()
-    _drain(world)
+    world.drain()
 
 
 @queue_scenario
@@ -97,7 +88,7 @@ def consumer_of_a_queue_is_deleted(world: World) -> None:
     world.checker.stream.consumers.clear()
     world.wait(10.0)
     world.move_durable()
-    _drain(world)
+    world.drain()
 
 
 @queue_scenario
@@ -105,14 +96,14 @@ def backup_with_jobs_that_are_since_finished(world: World) -> None:
     """The restored channel is full of jobs that the stream no longer has. They must not block it for good."""
     _move_worker(world, JOBS_MAX)
     restore = world.back_up()
-    _drain(world)
+    world.drain()
     world.publish(JOBS_MAX)
-    _drain(world)
+    world.drain()
     restore()
-    _drain(world)
+    world.drain()
     world.publish(JOBS_MAX)
     _require_accepted(world, 3 * JOBS_MAX)
-    _drain(world)
+    world.drain()
 
 
 @queue_scenario
@@ -121,9 +112,9 @@ def backup_of_a_switched_queue(world: World) -> None:
     _switch(world)
     restore = world.back_up()
     for _ in range(2):
-        _drain(world)
-        world.until(lambda: not world.checker.stream.messages, "the finished jobs were not purged", 30.0)
-        world.publish_to_stream(JOBS_MAX)
+        world.drain()
+        _wait_for_room(world)
+        world.publish_to_stream(JOBS_MAX // 2)
     restore()
-    _drain(world)
-    world.until(lambda: not world.checker.stream.messages, "the finished jobs were not purged", 30.0)
+    world.drain()
+    _wait_for_room(world)

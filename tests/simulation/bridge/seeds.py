@@ -1,7 +1,7 @@
 """Runs one seed of the JetStream bridge: random operator actions under faults, then healing and a status check."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -36,9 +36,9 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         command_interval_s=random.choice((0.3, 1.0)),
         remove_acked=random.random() < 0.25,
     )
-    if profile.remove_acked and random.random() < 0.6:
-        full_msgs, full_bytes = random.choice(((8, 0), (30, 0), (0, 1500)))
-        profile = replace(profile, full_msgs=full_msgs, full_bytes=full_bytes)
+    if seed % 4 == 3:
+        full_msgs, full_bytes = random.choice(((8, 0), (30, 0), (0, 3000)))
+        profile = replace(profile, remove_acked=True, full_msgs=full_msgs, full_bytes=full_bytes)
     return with_reads(profile, seed)
 
 
@@ -46,7 +46,14 @@ class Seed(World):
     """One random run, with its own selection of operator actions and JetStream faults."""
 
     def run(self) -> None:
-        random, profile = self.random, self.profile
+        if self.profile.refuses:
+            self._run_queue()
+        else:
+            self._run_channel()
+        self.counts["messages"] = len(self.checker.ledger.sent)
+
+    def _run_channel(self) -> None:
+        random = self.random
         if random.random() < 0.15:
             self.create_stream(max_msgs=random.choice((-1, 5)))
             self.restart(SOURCE)
@@ -54,18 +61,48 @@ class Seed(World):
             self.groups[1].jetstream = self.other_site.accept
         self.form()
         self.catch_up()
-        tasks = [self.loop.create_task(one) for one in (self._publish(), self._supervise())]
-        if profile.remove_acked:
-            tasks.append(self.loop.create_task(self._consume()))
+        self._be_busy(self._steps(), JETSTREAM_FAULTS, self._consume() if self.profile.remove_acked else None)
+        self.catch_up()
+        self.publish(1)
+        self.catch_up()
+        self.verify()
+
+    def _run_queue(self) -> None:
+        """Run a queue that refuses publishes, and whose only worker has moved. It must finish every accepted job."""
+        choice = self.random.choice
+        self.form()
+        self.leave_durable(ack_share=0.0)
+        self.publish(3)
+        self.move_durable()
+        self.until(lambda: self.checker.timeline.moved, "the durable did not move", 30.0)
+
+        def switch() -> None:
+            self.has_applications |= self.move_publishers()
+
+        steps = [self.status, self.move, self._work, self._work, lambda: self.publish(choice((1, 5)), 0.01)]
+        if self.random.random() < 0.5:  # after the switch, what JetStream loses may be the only copy
+            self._be_busy([*steps * 3, switch], ("outage", "cut", "lossy_link"))
+        else:
+            self._be_busy(steps, JETSTREAM_FAULTS)
+        self.drain()
+
+    def _be_busy(
+        self, steps: list[Callable[[], object]], faults: tuple[str, ...], consume: Coroutine | None = None
+    ) -> None:
+        """Take random `steps` under faults, of which JetStream gets some of `faults`. Then heal everything."""
+        random, profile = self.random, self.profile
+        tasks = [self.loop.create_task(one) for one in (self._publish(), self._supervise(), consume) if one]
         if profile.weather == "rough":
-            tasks += [self.loop.create_task(self._disrupt(one)) for one in JETSTREAM_FAULTS if random.random() < 0.45]
+            tasks += [self.loop.create_task(self._disrupt(one)) for one in faults if random.random() < 0.45]
             for group in self.groups:
                 group.faults.begin()
-        steps, end = self._steps(), self.time.now + profile.busy_s
+
+        end = self.time.now + profile.busy_s
         while self.time.now < end:
             random.choice(steps)()
             self.wait(random.choice((0, 1, 2)) * random.expovariate(1 / profile.command_interval_s))
             self.checker.check()
+
         self.note("-- heal")
         for task in tasks:
             task.cancel()
@@ -73,25 +110,19 @@ class Seed(World):
         for group in self.groups:
             group.faults.heal()
         self.wait(1.0)
-        self.catch_up()
-        self.publish(1)
-        self.catch_up()
-        self.verify()
-        self.counts["messages"] = len(self.checker.ledger.sent)
+
+    def _work(self) -> None:
+        self.work(self.random.choice((1, 5, 1000)), self.random.choice((0.7, 1.0)))
 
     def _steps(self) -> list[Callable[[], object]]:
         choice, backups = self.random.choice, []
-
-        def work() -> None:
-            self.work(choice((1, 5, 1000)), choice((0.7, 1.0)))
-
         kinds = (
             [lambda: self.reload(choice((0, 2, 10)), choice((0, 0, 3)), choice((0, 1, 3)), choice((0, 0, 600)))],
             [lambda: self.purge(choice((0, 3)))],
             [self.delete],
             [self.reverse],
             [lambda: backups.pop()() if backups else backups.append(self.back_up())],
-            [lambda: self.leave_durable(choice((0.0, 0.7, 1.0))), self.move_durable, work, work],
+            [lambda: self.leave_durable(choice((0.0, 0.7, 1.0))), self.move_durable, self._work],
             [self.verify],
         )
         if self.profile.remove_acked:  # only acks remove messages, so that the checker can check every removal

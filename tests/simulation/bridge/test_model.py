@@ -16,9 +16,9 @@ from tests.simulation.clock import VirtualTime
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.raw_nats import NatsMessage, RawNats
 
-TIMES = ("created", "ts", "time", "last_ts")
+TIMES = ("created", "ts", "time", "first_ts", "last_ts")
 UNCOMPARED = ("_nats.ver", "ack_floor")
-"""The ack floor only fills in a field of the reply to a repeated `move-durable`, which the checker does not read."""
+"""The model's ack floor is exact. A real one may lag behind it, which only makes the server keep more."""
 
 
 def api(verb: str, **fields: object) -> Packet:

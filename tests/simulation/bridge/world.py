@@ -290,6 +290,19 @@ class World(Simulation):
             self.checker.check_status(row, time, unapplied)
         return row
 
+    def drain(self) -> None:
+        """Work until the channel is empty, and check that every accepted job has been finished."""
+        checker = self.checker
+
+        def unrest() -> str:
+            self.work()
+            checker.check()
+            if unfinished := checker.ledger.sent.keys() - set().union(*checker.finished.values()):
+                return f"{len(unfinished)} jobs are unfinished, such as {min(unfinished)!r}"
+            return f"the channel holds {held} finished jobs" if (held := len(checker.timeline.held())) else ""
+
+        self.settle(unrest)
+
     def catch_up(self) -> None:
         """Wait until the status is clean and shows no lag. If another publisher blocks the mirror, make it a source."""
 
