@@ -13,6 +13,7 @@ from tests.support.network.raw_nats import NatsMessage, RawNats
 from tests.support.servers.processes import wait_until
 from tests.support.servers.releases import Release, admin_of, former
 from tests.support.servers.three_nodes import PATIENT, ThreeNodes
+from tests.support.tiers import full
 
 __all__ = ["former"]
 
@@ -49,7 +50,7 @@ async def finish_jobs(url: str, number: int) -> list[str]:
     return [job.data.decode() for job in jobs]
 
 
-@pytest.mark.parametrize("mover", ["a", "b"])
+@pytest.mark.parametrize("mover", ["a", *full(["b"])])
 def test_queue_loses_no_job_under_leaders_of_both_releases(former: Release, tmp_path: Path, mover: str) -> None:
     """The release of the node `mover` moves the worker. Each leader gets more jobs than the queue can hold."""
     (tmp_path / "stan.conf").write_text(CONFIGURATION)

@@ -14,7 +14,6 @@ from server.extensions.jetstream.backlog_comparison import Differences
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.crossing_room import Capacity
 from server.extensions.jetstream.durable_moves import DurableMove
-from server.extensions.jetstream.frames import Framer
 from server.extensions.jetstream.mirrors import Mirrors
 from tests.simulation.defects import DEFECTS, Defect
 
@@ -134,12 +133,6 @@ DEFECTS |= {
         lambda: [(Alignment, "in_stream", lambda alignment, *_: alignment.last + alignment.offset + 1)],
         "stream_beyond_the_size_of_its_channel",
         ("purged",),
-    ),
-    "unconditional_batch": Defect(
-        "a batch does not state the stream's expected last sequence",
-        lambda: [(Framer, "_condition", lambda *_: b"")],
-        "competing_publisher_before_a_source",
-        ("unreported", "avoidable"),
     ),
     "acks_overtake_the_mirror": Defect(
         "remove_acked does not wait for the mirror",

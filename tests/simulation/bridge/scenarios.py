@@ -96,9 +96,9 @@ def durable_moves_after_a_purge(world: World) -> None:
 
 @scenario()
 def durable_needs_what_the_stream_has_removed(world: World) -> None:
-    world.create_stream(max_msgs=3)
     world.leave_durable(ack_share=0.0)
     world.publish(10)
+    del world.checker.stream.messages[:7]
     world.move_durable()
     assert not world.counts["moved durables"]
 
