@@ -83,27 +83,30 @@ async def _send(link: Link, subject: str, inbox: str, frames: list[bytes]) -> in
     """Return the highest stream sequence of `frames` once JetStream has acknowledged them all."""
     sequences: list[int] = []
     errors: list[JetStreamError] = []
-    is_answered = asyncio.Event()
+    has_acks = asyncio.Event()
 
     def on_acks(received: Received) -> None:
         try:
             sequences.extend(acked_sequences(received))
         except JetStreamError as error:
             errors.append(error)
-        if errors or len(sequences) >= len(frames):
-            is_answered.set()
+        has_acks.set()
 
     sid = link.listen_to_reads(inbox, on_acks)
     try:
         with suppress(TimeoutError):  # after a stall of this process, the acks and the timeout come together
-            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S) as timeout:
                 await _write(link, subject, frames)
-                await is_answered.wait()
+                while not errors and len(sequences) < len(frames):
+                    await has_acks.wait()
+                    has_acks.clear()
+                    # JetStream may fsync each message, so all of them can take much longer on a slow volume.
+                    timeout.reschedule(asyncio.get_running_loop().time() + REQUEST_TIMEOUT_S)
     finally:
         link.unsubscribe(sid)
     if errors:
         raise errors[0]
-    if not is_answered.is_set():
+    if len(sequences) < len(frames):
         raise JetStreamError(f"JetStream did not acknowledge messages within {REQUEST_TIMEOUT_S:.0f} s")
     return max(sequences)
 

@@ -36,7 +36,7 @@ class ConsumerBacklogs:
 
     async def count_harmless(self, info: Info, sizes: Sequence[int]) -> int:
         """Return how many records of `sizes` may be appended now. Raises an error instead of returning 0."""
-        if info["config"].get("discard") == "new" or await self._count_fitting(info, sizes) == len(sizes):
+        if await self._count_fitting(info, sizes) == len(sizes):
             return len(sizes)
 
         slowest = await slowest_consumer(self._jetstream, info, self._state, self._channel)
@@ -51,6 +51,9 @@ class ConsumerBacklogs:
 
     async def _count_fitting(self, info: Info, sizes: Sequence[int]) -> int:
         config, state = info["config"], info["state"]
+        if config["discard"] == "new":  # JetStream then refuses at every limit, except by default at that per subject
+            per_subject = -1 if config.get("discard_new_per_subject") else config.get("max_msgs_per_subject", -1)
+            config = config | {"max_msgs": -1, "max_bytes": -1, "max_msgs_per_subject": per_subject}
         needed = min(max(state["last_seq"] - self._unneeded_to, 0), state["messages"])
         count = int(min(max(count_limit(config) - needed, 0), len(sizes)))
         if count and config["max_bytes"] > 0:
