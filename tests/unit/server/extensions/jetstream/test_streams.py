@@ -86,7 +86,7 @@ def managed(metadata: dict[str, str] | None = None, **settings: object) -> Info:
     """Return a stream on which this server has set `settings`, and no other limits."""
     settings = {"discard": "old", "max_msgs": -1, "max_bytes": -1, "max_age": 0} | settings
     keys = {f"stan.{key}": str(value) for key, value in settings.items()}
-    return {"config": settings | {"metadata": keys | (metadata or {})}}
+    return {"config": settings | {"metadata": keys | (metadata or {})}, "state": {"bytes": 0}}
 
 
 @pytest.mark.spec("O1603")
@@ -100,6 +100,13 @@ def test_stream_of_a_refusing_queue_has_limits_only_while_it_takes_the_publishes
     assert limit_changes(switched, QUEUE) == {"discard": "old", "max_msgs": -1, "max_bytes": -1}
     turned_off = replace(QUEUE, refuse_when_full=False)
     assert raised_limits(switched, turned_off, takes_publishes=True) == {"discard": "old", "max_bytes": -1}
+
+
+@pytest.mark.spec("O1603")
+@pytest.mark.parametrize(("size", "changes"), [(0, {}), (5 * 10**8, {"max_bytes": 10**9})])
+def test_refusing_stream_reserves_a_large_limit_only_when_it_is_half_full(size: int, changes: Info) -> None:
+    stream = managed(discard="new", max_msgs=10) | {"state": {"bytes": size}}
+    assert raised_limits(stream, replace(QUEUE, max_bytes=10**9), takes_publishes=True) == changes
 
 
 @pytest.mark.spec("O1603")
