@@ -9,7 +9,7 @@ Commands are generators, and other events can happen at each `yield`. Changes pa
 on a state that lacks its latest proposals. A source copies at once, and a channel that has one is not restored.
 
 The model shares no code with the server. It checks the rules, and omits holes in a stream, inactivity, `keep_for` and
-the time for which a work queue waits for an external JetStream.
+the server's purges.
 """
 
 import random
@@ -32,8 +32,7 @@ class Flaw(Enum):
     ADOPTS_WITHOUT_COMPARING = "an unchanged position is enough to adopt a consumer"
     BACK_USES_MARKED_OFFSET = "--back translates the ack floor with the offset of the time of the move"
     BACK_IS_UNCONDITIONAL = "--back clears the mark although the channel has removed more since the check"
-    RELEASES_WHILE_RETURNING = "a work queue releases jobs while the entry that clears the mark is not applied yet"
-    RELEASES_UNSYNCED_JOBS = "a work queue releases a job whose copy is not on disk"
+    RELEASES_COPIED_JOBS = "a work queue releases a job as soon as the stream has it"
     RELEASES_LOST_JOBS = "a work queue releases a job for which the stream has only a placeholder"
     RESET_CLEARS_MARK = "a reset clears the mark without the check of --back"
     RESUME_IS_SILENT = "a resume clears the mark, and does not report what the channel has removed"
@@ -49,7 +48,6 @@ class MoveMark(NamedTuple):
     """JetStream's clock at the comparison."""
     accepted_to: int
     """The last channel sequence whose absence from the stream the operator has accepted, or 0."""
-    keeps_jobs: bool
 
 
 class Copy(NamedTuple):
@@ -98,13 +96,6 @@ class Consumer:
     is_finished: bool = False
 
 
-class Proposal(NamedTuple):
-    """A log entry that the leader has proposed, and has not applied yet."""
-
-    apply: Callable[[], None]
-    clears_mark: bool = False
-
-
 class RefusedError(Exception):
     """A command exits with an error."""
 
@@ -133,9 +124,8 @@ class World:
         """From the channel sequence `offset_start` on, a message's stream sequence is higher by `offset`."""
         self.on_disk = 0
         """The last stream sequence that survives a power failure."""
-        self.known_on_disk = 0
-        """The last channel sequence whose copy this leader has synced."""
-        self.proposals: list[Proposal] = []
+        self.proposals: list[Callable[[], None]] = []
+        """The log entries that the leader has proposed, and has not applied yet."""
         self.command: Iterator[None] | None = None
         """The rest of the command that is running."""
         self.is_being_marked = False
@@ -174,11 +164,11 @@ class World:
 
     # ---- the rules of a move
 
-    def move(self, *, keep=False, accept_loss=False, adopt=False, replace_consumer=False) -> Iterator[None]:
+    def move(self, *, accept_loss=False, adopt=False, replace_consumer=False) -> Iterator[None]:
         if self.durable.is_online:
             raise RefusedError
         if self.durable.mark is not None:
-            yield from self.repeat_move(keep=keep, accept_loss=accept_loss)
+            yield from self.repeat_move(accept_loss=accept_loss)
             return
 
         uses = self.durable.uses
@@ -208,9 +198,9 @@ class World:
             yield from self.create_consumer(start, position)
         if not (is_trusted or self.flaw is Flaw.NO_SECOND_CHECK):
             self.check_reach(start, position, existing, accept_loss=accept_loss)
-        mark = MoveMark(start, offset, time, max(missing, default=0), keep)
+        mark = MoveMark(start, offset, time, max(missing, default=0))
         self.is_being_marked = True
-        self.proposals.append(Proposal(lambda: self.apply_mark(mark, uses)))
+        self.proposals.append(lambda: self.apply_mark(mark, uses))
 
     def is_passed(self, stream_seq: int) -> bool:
         return stream_seq < self.consumer.start or stream_seq in self.consumer.acked
@@ -233,13 +223,9 @@ class World:
         if self.durable.uses == uses and not self.durable.is_online:
             self.durable.mark = mark
 
-    def repeat_move(self, *, keep: bool, accept_loss: bool) -> Iterator[None]:
-        mark = self.durable.mark
-        uses = self.durable.uses
+    def repeat_move(self, *, accept_loss: bool) -> Iterator[None]:
         if not self.has_consumer():
-            yield from self.recreate_consumer(mark, accept_loss=accept_loss)
-        if keep:
-            self.proposals.append(Proposal(lambda: self.apply_mark(mark._replace(keeps_jobs=True), uses)))
+            yield from self.recreate_consumer(self.durable.mark, accept_loss=accept_loss)
 
     def has_consumer(self) -> bool:
         return self.consumer is not None and (self.consumer.is_finished or self.flaw is Flaw.UNFINISHED_CONSUMER_COUNTS)
@@ -281,7 +267,7 @@ class World:
                 self.excuse(self.removed_unacked() if force else ())
                 self.durable.mark = None
 
-        self.proposals.append(Proposal(apply, clears_mark=True))
+        self.proposals.append(apply)
 
     def finished_by_consumer(self, mark: MoveMark) -> int:
         """Return a channel sequence up to which the consumer has passed every message, or 0."""
@@ -299,13 +285,12 @@ class World:
         """Return the sequence up to which the durable counts as having finished every job."""
         mark = self.durable.mark
         floor = first_gap(self.durable.acked, self.channel.first) - 1
-        is_returning = any(one.clears_mark for one in self.proposals)
-        if mark is None or mark.keeps_jobs or (is_returning and self.flaw is not Flaw.RELEASES_WHILE_RETURNING):
+        if mark is None or not self.has_consumer():
             return floor
-        if self.has_source:
-            return self.channel.last
 
-        safe = self.stream.last - self.offset if self.flaw is Flaw.RELEASES_UNSYNCED_JOBS else self.known_on_disk
+        safe = min(self.finished_by_consumer(mark), self.channel.last)
+        if self.flaw is Flaw.RELEASES_COPIED_JOBS:
+            safe = self.stream.last - self.offset
         if self.flaw is not Flaw.RELEASES_LOST_JOBS:
             for copy in self.stream.entries:
                 if copy.is_placeholder and copy.channel_seq > max(floor, mark.accepted_to):
@@ -315,7 +300,7 @@ class World:
     def release_jobs(self) -> None:
         if self.is_work_queue:
             first = self.finished_to() + 1
-            self.proposals.append(Proposal(lambda: self.remove_before(first)))
+            self.proposals.append(lambda: self.remove_before(first))
 
     def remove_before(self, first: int) -> None:
         self.channel.first = max(self.channel.first, first)
@@ -335,7 +320,7 @@ class World:
                 self.excuse(self.removed_unacked())  # they are counted and logged as the durable's losses
             self.durable = replace(self.durable, is_online=True, uses=self.durable.uses + 1, mark=None)
 
-        self.proposals.append(Proposal(apply, clears_mark=True))
+        self.proposals.append(apply)
 
     def close(self) -> None:
         self.durable.is_online = False
@@ -390,11 +375,9 @@ class World:
         if self.stream.last - common != self.offset:
             self.offset = self.stream.last - common
             self.offset_start = common + 1
-        self.known_on_disk = 0
 
     def sync(self) -> None:
         self.on_disk = self.stream.last
-        self.known_on_disk = self.stream.last - self.offset
 
     def stream_limit(self) -> None:
         if self.stream.first <= self.on_disk:
@@ -440,7 +423,7 @@ class World:
             self.has_source = True
 
     def start_move(self) -> None:
-        options = {name: self.chance(0.15) for name in ("keep", "accept_loss", "adopt", "replace_consumer")}
+        options = {name: self.chance(0.15) for name in ("accept_loss", "adopt", "replace_consumer")}
         self.start(self.move(**options), options)
 
     def start_move_back(self) -> None:
@@ -462,15 +445,14 @@ class World:
 
     def apply_entry(self) -> None:
         if self.proposals:
-            self.proposals.pop(0).apply()
+            self.proposals.pop(0)()
 
     def change_leader(self) -> None:
         for proposal in self.proposals[: self.random.randint(0, len(self.proposals))]:
-            proposal.apply()
+            proposal()
         self.proposals.clear()
         self.command = None
         self.is_being_marked = False
-        self.known_on_disk = 0
 
     def move_channel(self) -> None:
         self.change_leader()

@@ -27,6 +27,13 @@ from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 RELEASED = json.loads((Path(__file__).parent / NEWEST / "surface.json").read_text())
 
+WITHDRAWN = {
+    "jetstream move-durable --accept-drops",
+    "jetstream move-durable --keep",
+    "jetstream move-publishers --accept-drops",
+}
+"""The names that were removed on purpose since that release. The changelog has their upgrade steps."""
+
 
 def keys() -> set[str]:
     """Return the configuration keys, each with the name of its section."""
@@ -82,7 +89,7 @@ OFFERED: dict[str, Callable[[], set[str]]] = {
 
 @pytest.mark.parametrize("kind", OFFERED)
 def test_no_released_name_or_alias_is_removed(kind: str) -> None:
-    assert set(RELEASED[kind]) - OFFERED[kind]() == set()
+    assert set(RELEASED[kind]) - OFFERED[kind]() <= WITHDRAWN
 
 
 def test_released_modules_can_still_be_run() -> None:
