@@ -18,7 +18,7 @@ from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
 
-PAUSE_MIN_S: Final = 0.01
+PAUSE_MIN_S: Final = 0.005
 PAUSE_MAX_S: Final = 1.0
 
 type Align = Callable[[Channel], Alignment | None]
