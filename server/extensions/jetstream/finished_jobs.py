@@ -21,7 +21,7 @@ from store.entries.operations import MoveMark
 from store.machine.state import Channel
 
 
-class Progress(NamedTuple):
+class JobProgress(NamedTuple):
     """What is known about one moved durable. The sequences are the channel's."""
 
     finished_to: int = 0
@@ -33,12 +33,12 @@ class Progress(NamedTuple):
     """Why the job after `finished_to` is held."""
 
 
-UNKNOWN: Final = Progress()
+UNKNOWN: Final = JobProgress()
 
 
 def advanced(
-    before: Progress, consumer: Info, stream: Info, mark: MoveMark, alignment: Alignment, excused_to: int
-) -> Progress:
+    before: JobProgress, consumer: Info, stream: Info, mark: MoveMark, alignment: Alignment, excused_to: int
+) -> JobProgress:
     """Return a durable's progress, given its consumer, and the stream as it was after that. Pure.
 
     The stream need not have the jobs up to `excused_to`. If it has removed a later one, somebody else has done that,
@@ -54,11 +54,11 @@ def advanced(
     removes_finished = stream["config"]["retention"] != "limits" and before.created in ("", consumer["created"])
     is_removed = job <= passed_to and alignment.in_stream(job, mark.offset) <= state.removed_to
     if is_removed and not removes_finished:
-        return Progress(job - 1, passed_to, before.created, MovedHold("removed"))
-    return Progress(max(passed_to, before.finished_to), passed_to, consumer["created"])
+        return JobProgress(job - 1, passed_to, before.created, MovedHold("removed"))
+    return JobProgress(max(passed_to, before.finished_to), passed_to, consumer["created"])
 
 
-def stalled(before: Progress, consumer: Info) -> Progress:
+def stalled(before: JobProgress, consumer: Info) -> JobProgress:
     """Return the progress of a durable whose consumer has finished no further job. Pure."""
     if not consumer["num_ack_pending"]:
         return before._replace(hold=MovedHold("unfinished"))
@@ -77,7 +77,7 @@ class FinishedJobs:
         self._jetstream = shared.jetstream
         self._moved = moved
         self.visits = Visits(shared, "find out which jobs are finished", align, self._visit)
-        self._progress: dict[int, dict[MoveMark, Progress]] = {}
+        self._progress: dict[int, dict[MoveMark, JobProgress]] = {}
         """The result of each channel's last visit, by channel ID. It has only the marks that existed then."""
 
     def note(self, channel: Channel) -> None:
@@ -88,7 +88,7 @@ class FinishedJobs:
     def forget(self, channel: Channel) -> None:
         self._progress.pop(channel.channel_id, None)
 
-    def progress(self, channel: Channel, mark: MoveMark) -> Progress:
+    def progress(self, channel: Channel, mark: MoveMark) -> JobProgress:
         known = self._progress.get(channel.channel_id, {}).get(mark)
         if known is None:
             self.note(channel)
@@ -126,7 +126,7 @@ class FinishedJobs:
             self.visits.request(channel, is_urgent=has_advanced and was_half_full)
         return ""
 
-    async def _read(self, channel: Channel, mark: MoveMark, alignment: Alignment, known: Progress) -> Progress:
+    async def _read(self, channel: Channel, mark: MoveMark, alignment: Alignment, known: JobProgress) -> JobProgress:
         if alignment.position is not None and surplus_behind_source(channel, mark):  # no record says which jobs
             return known._replace(hold=MovedHold("no_mirror"))
         intact_to = before_losses(alignment.last, alignment.binding, mark, channel.first_seq)

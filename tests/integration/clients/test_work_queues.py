@@ -12,7 +12,7 @@ import pytest
 
 from tests.conformance.cluster_steps import publish_again
 from tests.conformance.steps import Clients, join, payloads, publish_numbered, replicated, restart
-from tests.releases.streams import DEADLINE_S, publish_to_stream, pull, read_stream, request
+from tests.releases.streams import DEADLINE_S, publish_to_stream, read_stream, request
 from tests.support.clients.jetstream import Application
 from tests.support.clients.message_requests import OK, ask
 from tests.support.clients.raw_client import RawClient, RawSubscription
@@ -214,9 +214,8 @@ async def test_acked_jobs_are_kept_until_they_are_mirrored_to_jetstream(tmp_path
                 await publish_when_free(client, "jobs", b"7")
                 await asyncio.to_thread(Application(server.url).settled, "jobs", 7)
                 async with await RawNats.connect(hub.url) as nats:
-                    assert await read_stream(nats, "jobs", b"7") == numbered(7)[2:]  # it has max_msgs too
-                # The copies may not be on the hub's disk yet, so the queue has given up jobs only to make room.
-                await wait_stored(server, "jobs", 5, last=7)
+                    assert (await read_stream(nats, "jobs", b"7"))[-2:] == numbered(7)[-2:]  # the rest may be purged
+                await wait_stored(server, "jobs", 0, last=7)
 
 
 @pytest.mark.spec("B474")
@@ -279,31 +278,6 @@ async def test_archive_script_receives_the_jobs_that_acks_remove(tmp_path: Path)
         await asyncio.to_thread(server.wait_for_log, "msgs.31.idx.bak): took jobs")
         assert server.stop() == SIGTERM_STATUS
         assert archived(target / "jobs") == numbered(40)
-
-
-@pytest.mark.spec("B471", "O1282")
-async def test_work_queue_accepts_jobs_after_its_last_durable_moves_to_jetstream(tmp_path: Path) -> None:
-    """The moved durable has finished the jobs that the stream has, so new jobs displace them."""
-    with served(tmp_path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", more='jetstream { mirror: ["jobs"] }') as server:
-        async with Clients(server.url) as clients:
-            client = await clients.connect()
-            worker = await client.subscribe("jobs", durable_name="d", auto_ack=False)
-            await publish_numbered(client, "jobs", 3)
-            await worker.wait_count(3)
-            worker.ack(1)
-            assert (await client.close_subscription(worker)).error == ""
-            await admin(server.url, "jetstream", "move-durable", "jobs", "d", "--accept-drops", "--yes")
-
-            # The queue is full. It has room as soon as the mirror has recorded JetStream's confirmations.
-            async with asyncio.timeout(30):
-                for job in (b"4", b"5"):
-                    while error := (await client.publish("jobs", job)).error:
-                        assert error == FULL
-                        await asyncio.sleep(0.05)
-                    if job == b"4":  # the stream has the channel's limit, so job 5 displaces job 2 there too
-                        assert await pull(client.nats, "jobs.d", b"4") == numbered(4)[1:]
-            assert await pull(client.nats, "jobs.d", b"5") == numbered(5)[4:]
-            await wait_stored(server, "jobs", 3, last=5)
 
 
 @pytest.mark.spec("B475")

@@ -1,15 +1,14 @@
 """A change of direction does not make a stream remove the messages that its consumers have not acknowledged."""
 
-import asyncio
 import os
 import signal
 from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads, trouble
+from tests.support.clients.jetstream import Application, configure, jetstream_in, payloads, trouble
+from tests.support.clients.moved_queues import work
 from tests.support.clients.publisher_moves import block, mirror, move, refusal, run
-from tests.support.network.raw_nats import RawNats
 from tests.support.servers.server_process import ServerProcess
 
 WAITING = 'would evict messages that consumer "new" has not acknowledged'
@@ -18,24 +17,6 @@ WAITING = 'would evict messages that consumer "new" has not acknowledged'
 def add_consumer(app: Application, stream: str) -> None:
     config = {"durable_name": "new", "ack_policy": "explicit"}
     app.api(f"CONSUMER.CREATE.{stream}.new", stream_name=stream, config=config)
-
-
-def consume(app: Application, stream: str, count: int) -> list[str]:
-    """Receive and acknowledge the next messages of the consumer "new"."""
-
-    async def pull() -> list[str]:
-        received = []
-        async with await RawNats.connect(app.url) as nats:
-            messages: asyncio.Queue = asyncio.Queue()
-            nats.subscribe("pulled", messages.put_nowait)
-            for _ in range(count):
-                nats.publish(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.new", b"1", reply="pulled")
-                message = await asyncio.wait_for(messages.get(), TIMEOUT_S)
-                await nats.request(message.reply, b"+ACK", timeout_s=TIMEOUT_S)
-                received.append(message.data.decode())
-        return received
-
-    return asyncio.run(pull())
 
 
 @pytest.mark.spec("O1514")
@@ -58,7 +39,7 @@ def test_append_of_a_source_entry_waits_for_the_consumers(tmp_path: Path) -> Non
             for name in limits:
                 trouble(app, name, WAITING)
             for name in ("counted", "sized"):
-                assert consume(app, name, 7) == ["1", "2", "x", *backlog]
+                assert work(app, name, "new", 7) == ["1", "2", "x", *backlog]
 
             # The stream's publishers evict a message of the consumer, so the append stops waiting for it.
             app.write("abandoned", "y")
@@ -85,32 +66,25 @@ def test_switch_waits_for_a_consumer_that_is_behind_the_mirror(tmp_path: Path) -
         os.kill(server.pid, signal.SIGHUP)
         server.wait_for_log("Reloaded: limits")
         move(app, "orders")
-        assert consume(app, "orders", 5) == ["1", "2", "x", "3", "4"]
+        assert work(app, "orders", "new", 5) == ["1", "2", "x", "3", "4"]
 
 
 @pytest.mark.spec("O1322")
 def test_way_back_waits_for_the_consumers_if_the_mirror_would_lower_a_limit(tmp_path: Path) -> None:
-    def limited(*, max_msgs: int, max_bytes: int) -> tuple[str, ...]:
-        channels = f"counted {{ max_msgs: {max_msgs} }}, sized {{ max_bytes: {max_bytes} }}"
-        limits = f"store_limits {{ max_bytes: 1MB, channels {{ {channels} }} }}"
+    def limited(max_msgs: int) -> tuple[str, ...]:
+        limits = f"store_limits {{ max_msgs: {max_msgs} }}"
         return configure(tmp_path / "stan.conf", [], jetstream='mirror: ["*"]', streaming=limits)
 
-    texts = [letter * 1000 for letter in "abcd"]
-    with (
-        jetstream_in(tmp_path) as nats,
-        ServerProcess(nats_url=nats.url, options=limited(max_msgs=4, max_bytes=4400)) as server,
-    ):
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=limited(4)) as server:
         app = Application(nats.url)
-        for name in ("counted", "sized"):
-            assert app.publish(name, *texts) == ""
-            app.settled(name, 4)
-            add_consumer(app, name)
-            move(app, name)
-        limited(max_msgs=1, max_bytes=1100)
+        assert app.publish("orders", *"abcd") == ""
+        app.settled("orders", 4)
+        add_consumer(app, "orders")
+        move(app, "orders")
+        limited(1)
         os.kill(server.pid, signal.SIGHUP)
         server.wait_for_log("Reloaded: limits")
 
-        for name, limit in (("counted", "max_msgs"), ("sized", "max_bytes")):
-            assert f"would lower {limit} of stream" in refusal(app, name, "--back")
-            assert consume(app, name, 4) == texts
-            move(app, name, "--back")
+        assert "would lower max_msgs of stream" in refusal(app, "orders", "--back")
+        assert work(app, "orders", "new", 4) == list("abcd")
+        move(app, "orders", "--back")

@@ -31,9 +31,8 @@ class Servers:
         config = directory / "server.conf"
         streaming = f'allow_data_requests: true, jetstream {{ mirror: ["{CHANNEL}"], {settings} }}'
         if self.is_work_queue:
-            # The queue keeps each mirrored job for JetStream's sync interval (O1301).
             limits = f"store_limits {{ channels {{ {CHANNEL} {{ remove_acked: true }} }} }}"
-            config.write_text(f'jetstream {{ sync_interval: "1s" }}\nstreaming {{ {streaming}, {limits} }}\n')
+            config.write_text(f"streaming {{ {streaming}, {limits} }}\n")
         else:
             config.write_text(f"streaming {{ {streaming} }}\n")
         self.cluster = ThreeNodes(

@@ -7,7 +7,7 @@ import pytest
 from server.extensions.jetstream.alignment import Alignment
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.crossing import Crossing
-from server.extensions.jetstream.finished_jobs import UNKNOWN, Progress, advanced
+from server.extensions.jetstream.finished_jobs import UNKNOWN, JobProgress, advanced
 from server.extensions.jetstream.position import SourcePosition
 from server.extensions.jetstream.status import Losses
 from store.entries.operations import MoveMark
@@ -42,10 +42,10 @@ def stream(first=101, last=120, retention="limits", created=OLD, first_ts=OLD):
         pytest.param(UNKNOWN, 104, stream(105), 0, (0, "removed"), id="purged by somebody else"),
         pytest.param(UNKNOWN, 104, stream(104), 2, (2, "removed"), id="one more than the channel"),
         pytest.param(UNKNOWN, 104, stream(103), 2, (4, "unfinished"), id="purged with the channel"),
-        pytest.param(Progress(2), 104, stream(103), 0, (4, "unfinished"), id="removed once finished"),
+        pytest.param(JobProgress(2), 104, stream(103), 0, (4, "unfinished"), id="removed once finished"),
         pytest.param(UNKNOWN, 104, stream(105, retention="interest"), 0, (4, "unfinished"), id="removed by acks"),
         pytest.param(
-            Progress(created=NEW), 104, stream(105, retention="interest"), 0, (0, "removed"), id="with the consumer"
+            JobProgress(created=NEW), 104, stream(105, retention="interest"), 0, (0, "removed"), id="with the consumer"
         ),
         pytest.param(UNKNOWN, 104, stream(last=109), 0, (0, "unfinished"), id="the stream's end is lost"),
         pytest.param(UNKNOWN, 104, stream(created=NEW, first_ts=NEW), 0, (0, "unfinished"), id="recreated stream"),
