@@ -35,7 +35,10 @@ class Crossing:
     reversed_at: int = 0
     """`Binding.reversed_at` when the crossing began. An open crossing is void once the binding has another value."""
     owed: Ranges = ()
-    """The channel sequences that the stream lacked, in ascending order: the displaced messages, then the backlog."""
+    """The channel sequences that the stream lacked, in ascending order.
+
+    They are the mirror's backlog. In a crossing that 0.16.0 began, displaced messages can precede it.
+    """
     next: int = 0
     """The channel sequence below which every owed message has been appended or given up."""
     given_up: Ranges = ()

@@ -12,13 +12,13 @@ from tests.support.clients.raw_client import RawClient
 from tests.support.cluster import capabilities
 from tests.support.cluster.disks import ImageDisk, run_directory
 from tests.support.servers.server_process import ServerProcess
-from tests.support.servers.work_queues import admin, configure, wait_stored
+from tests.support.servers.work_queues import configure, wait_stored
 
 
-@pytest.mark.spec("O1301", "O1302")
+@pytest.mark.spec("O1600")
 @pytest.mark.asyncio
-async def test_released_jobs_are_in_the_stream_after_a_power_failure(tmp_path: Path) -> None:
-    """One durable has moved to the stream, and another acknowledges the jobs in the channel.
+async def test_acknowledged_messages_are_in_the_stream_after_a_power_failure(tmp_path: Path) -> None:
+    """The channel has removed the mirrored jobs, which were written as a batch and singly.
 
     The stream itself is new, so its metadata and directories must have been fsynced too.
     """
@@ -29,13 +29,11 @@ async def test_released_jobs_are_in_the_stream_after_a_power_failure(tmp_path: P
         ServerProcess(directory=disk.path / "data", monitoring=True, options=options) as server,
     ):
         async with await RawClient.connect(server.url, "app") as client:
-            async with await RawClient.connect(server.url, "former") as former:
-                await former.subscribe("jobs", durable_name="moved")
-            await admin(server.url, "jetstream", "move-durable", "jobs", "moved", "--yes")
             await client.subscribe("jobs", durable_name="d")
-            for first in (1, 11):
-                await publish_numbered(client, "jobs", 10, first=first)
-                await wait_stored(server, "jobs", 0, last=first + 9)
+            await asyncio.gather(*(client.publish_nowait("jobs", b"%d" % seq) for seq in range(1, 41)))
+            await wait_stored(server, "jobs", 0, last=40)
+            await publish_numbered(client, "jobs", 10, first=41)
+            await wait_stored(server, "jobs", 0, last=50)
             await publish_numbered(client, "other", 1)  # its ack shows that the removal is on disk
 
         disk.cut_power()
@@ -43,5 +41,5 @@ async def test_released_jobs_are_in_the_stream_after_a_power_failure(tmp_path: P
         await asyncio.to_thread(disk.restore_power)
         server.start()
 
-        await wait_stored(server, "jobs", 0, last=20)
-        assert await stream_of(server.url, "jobs", 20) == [(seq, b"%d" % seq) for seq in range(1, 21)]
+        await wait_stored(server, "jobs", 0, last=50)
+        assert await stream_of(server.url, "jobs", 50) == [(seq, b"%d" % seq) for seq in range(1, 51)]

@@ -1,13 +1,15 @@
 """Tests sources and mirrors whose subjects are in a stream that has several."""
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import Application, configure, jetstream_at, jetstream_in, trouble
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_at, jetstream_in, trouble
+from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, free_port
-from tests.support.network.raw_nats import RawNats
+from tests.support.network.raw_nats import NoRespondersError, RawNats
 from tests.support.servers.server_process import ServerProcess
 
 
@@ -98,6 +100,49 @@ async def test_no_stream_is_created_on_a_subject_that_core_nats_clients_use(tmp_
             await asyncio.to_thread(app.settled, "o.used", 1)
 
 
+async def wait_for_hub(client: RawNats) -> None:
+    """Wait until a leaf node's client gets an answer from the hub, which then knows its earlier subscriptions."""
+    async with asyncio.timeout(TIMEOUT_S):
+        while True:
+            with suppress(NoRespondersError):
+                await client.request("$JS.hub.API.INFO")
+                return
+            await asyncio.sleep(0.05)
+
+
+@pytest.mark.spec("O1303")
+@pytest.mark.asyncio
+async def test_external_nats_is_checked_for_core_subscribers_on_its_other_servers(tmp_path: Path) -> None:
+    """A subject to which the server may not publish cannot be checked, and gets no stream either."""
+    port = free_port()
+    users = 'authorization { users: [{ user: a, password: a, permissions { publish { deny: "denied" } } }] }'
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["*"]')
+    jetstream = f'jetstream {{ store_dir: "{tmp_path}/js", domain: hub }}\nleafnodes {{ listen: "{HOST}:{port}" }}'
+    with (
+        NatsProcess(
+            configuration=f"{jetstream}\n{users}\nno_auth_user: a"
+        ) as hub,
+        NatsProcess(configuration=f'leafnodes {{ remotes: [{{ url: "nats://a:a@{HOST}:{port}" }}] }}') as leaf,
+        ServerProcess(nats_url=hub.url, options=options),
+    ):
+        app, received = Application(hub.url), []
+        async with await RawNats.connect(leaf.url) as core:
+            await wait_for_hub(core)
+            core.subscribe("used", received.append)
+            await wait_for_hub(core)
+            for channel in ("used", "denied"):
+                await asyncio.to_thread(app.publish, channel, "1")
+
+            await asyncio.to_thread(trouble, app, "used", 'subscribes to "used"')
+            await asyncio.to_thread(trouble, app, "denied", "NATS does not answer a trace")
+            await core.flush()
+            assert (received, (await asyncio.to_thread(app.api, "STREAM.NAMES"))["streams"]) == ([], None)
+            core.subscribe("*", lambda _message: None)
+            await wait_for_hub(core)
+            await asyncio.to_thread(app.publish, "free", "1")
+            await asyncio.to_thread(app.settled, "free", 1)
+
+
 @pytest.mark.spec("O1304")
 def test_mirror_warns_of_an_interest_stream(tmp_path: Path) -> None:
     """The stream's own subscription is not mistaken for that of a core NATS client."""
@@ -107,9 +152,9 @@ def test_mirror_warns_of_an_interest_stream(tmp_path: Path) -> None:
         app.api("STREAM.CREATE.B", name="B", subjects=["b"])
         for channel in ("a", "b"):
             app.publish(channel, "1")
-        assert "interest retention" in app.settled("a", 1)["warning"]
+        assert 'retention is "interest"' in app.settled("a", 1)["warning"]
         trouble(app, "b", "name it in jetstream.streams")
-        assert server.log.count("interest retention") == 1
+        assert server.log.count('retention is "interest"') == 1
 
 
 def test_lone_node_of_a_jetstream_cluster_is_told_why_its_mirror_waits(tmp_path: Path) -> None:

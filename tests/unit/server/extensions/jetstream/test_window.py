@@ -1,6 +1,6 @@
 """How a mirror interprets JetStream's publish acks."""
 
-from server.extensions.jetstream.frames import Window
+from server.extensions.jetstream.frames import BATCH_TOO_LARGE, BatchSize, Window
 from server.nats.reader import Received
 
 REJECTED = b'{"error":{"code":400,"err_code":10071,"description":"wrong last sequence: 11"},"stream":"error","seq":0}'
@@ -29,3 +29,16 @@ def test_sequence_0_is_an_error() -> None:
     window = after(b'{"stream":"error","seq":0,"duplicate":true}')
     assert window.acked == 10
     assert "sequence 0" in str(window.error)
+
+
+def test_batches_shrink_after_a_refusal_but_stay_small_only_at_the_limit_of_the_server() -> None:
+    size = BatchSize()
+    for count, code in ((1, 10077), (1000, 10071), (1000, 0)):
+        size.note_refusal(count, code)
+    assert size.count == 1000
+
+    size.note_refusal(600, BATCH_TOO_LARGE)
+    size.note_refusal(300, 10077)
+    assert size.count == 150
+    size.note_caught_up()
+    assert size.count == 300
