@@ -52,10 +52,13 @@ def test_stream_allows_batches_only_while_mirrored_and_refuses_only_while_switch
         app.create("adopted")
         options = configure(conf, [], jetstream='mirror: ["*"]', streaming=limits)
         with ServerProcess(directory=directory, nats_url=nats.url, options=options):
-            for channel in ("jobs", "own", "adopted"):
+            for channel in ("jobs", "own", "adopted", "deleted"):
                 app.publish(channel, "1")
                 app.settled(channel, 1)
             assert (settings("jobs"), settings("adopted")) == ((True, "old", -1), (True, "old", -1))
+
+            assert app.admin("channels", "delete", "deleted", "--yes").status == 0
+            wait_for("deleted", False, "old", 1_000_000)
 
             assert app.admin("jetstream", "move-publishers", "jobs", "--yes").status == 0
             wait_for("jobs", False, "new", 5)

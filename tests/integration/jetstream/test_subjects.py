@@ -119,9 +119,7 @@ async def test_external_nats_is_checked_for_core_subscribers_on_its_other_server
     options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["*"]')
     jetstream = f'jetstream {{ store_dir: "{tmp_path}/js", domain: hub }}\nleafnodes {{ listen: "{HOST}:{port}" }}'
     with (
-        NatsProcess(
-            configuration=f"{jetstream}\n{users}\nno_auth_user: a"
-        ) as hub,
+        NatsProcess(configuration=f"{jetstream}\n{users}\nno_auth_user: a") as hub,
         NatsProcess(configuration=f'leafnodes {{ remotes: [{{ url: "nats://a:a@{HOST}:{port}" }}] }}') as leaf,
         ServerProcess(nats_url=hub.url, options=options),
     ):
