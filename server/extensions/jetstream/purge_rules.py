@@ -1,10 +1,13 @@
 """Decides which streams this server purges, and how much of them it would like to remove (O1300). Pure."""
 
 import math
+from collections.abc import Mapping
 from typing import Final
 
 from server.config.channel_limits import EffectiveLimits
+from server.extensions.jetstream.consumer_checks import first_needed
 from server.extensions.jetstream.streams import Info, channel_of, is_managed
+from store.entries.operations import MoveMark
 
 PARTS: Final = 8
 """A purge costs several fsyncs, so it waits until it can remove one of this many parts of the stream."""
@@ -30,6 +33,15 @@ def first_wanted(info: Info, limits: EffectiveLimits) -> int:
         load = _load(state, 0, limits.max_bytes)
     excess = state["messages"] - math.floor(state["messages"] / load) if load > 1 else 0
     return int(state["first_seq"] + excess)
+
+
+def slowest_of(consumers: Mapping[MoveMark, Info | None], end: int) -> tuple[int, str]:
+    """Return the first stream sequence below `end` that a moved durable needs, and its consumer, or `end` and "".
+
+    If a consumer is missing, the stream may have the only copy of anything that it has not finished.
+    """
+    needed = ((0 if one is None else first_needed(one), mark.consumer) for mark, one in consumers.items())
+    return min([(end, ""), *needed])
 
 
 def is_worth_purging(info: Info, end: int) -> bool:

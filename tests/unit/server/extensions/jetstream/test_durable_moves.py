@@ -14,6 +14,7 @@ from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.binding import BINDING_KEY, Binding
 from server.extensions.jetstream.commands import POLL_S, handlers
 from server.extensions.jetstream.consumers import CONSUMER_NOT_FOUND
+from server.extensions.jetstream.finished_jobs import UNKNOWN
 from server.extensions.jetstream.moved_consumers import WATCH_INTERVAL_S, MovedConsumers
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.jetstream.runner import Shared
@@ -118,7 +119,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
             mirror_of=lambda _: bridge,
             running=lambda _: bridge,
             moved_consumers=bridge.watch,
-            finished_jobs=SimpleNamespace(removed=lambda *_: range(0)),
+            visits=SimpleNamespace(progress=lambda *_: UNKNOWN),
             differences=differences,
         )
         return [DataApi(port, handlers(mirrors))]

@@ -7,7 +7,7 @@ import pytest
 from server.extensions.jetstream.alignment import Alignment
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.crossing import Crossing
-from server.extensions.jetstream.finished_jobs import UNKNOWN, JobProgress, advanced
+from server.extensions.jetstream.finished_jobs import UNKNOWN, JobProgress, Reading, progress_after
 from server.extensions.jetstream.position import SourcePosition
 from server.extensions.jetstream.status import Losses
 from store.entries.operations import MoveMark
@@ -35,7 +35,7 @@ def stream(first=101, last=120, retention="limits", created=OLD, first_ts=OLD):
 
 @pytest.mark.spec("O1620")
 @pytest.mark.parametrize(
-    ("before", "floor", "info", "excused_to", "expected"),
+    ("before", "floor", "info", "removed_to", "expected"),
     [
         pytest.param(UNKNOWN, 104, stream(), 0, (4, "unfinished"), id="acknowledged"),
         pytest.param(UNKNOWN, 115, stream(), 0, (10, "unfinished"), id="ahead of the source"),
@@ -52,9 +52,25 @@ def stream(first=101, last=120, retention="limits", created=OLD, first_ts=OLD):
         pytest.param(UNKNOWN, 104, stream(created=NEW), 0, (4, "unfinished"), id="only a new creation time"),
     ],
 )
-def test_job_is_finished_only_if_the_consumer_could_receive_it(before, floor, info, excused_to, expected):
-    after = advanced(before, consumer(floor), info, MARK, SOURCED, excused_to)
+def test_job_is_finished_only_if_the_consumer_could_receive_it(before, floor, info, removed_to, expected):
+    after = progress_after(before, MARK, Reading(SOURCED, {MARK: consumer(floor)}, info), removed_to + 1)
     assert (after.finished_to, after.hold.reason) == expected
+
+
+@pytest.mark.spec("O1302", "O1623")
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        pytest.param({"consumers": {MARK: None}}, 0, id="missing consumer"),
+        pytest.param({"alignment": replace(SOURCED, offset=99)}, 0, id="published by a client"),
+        pytest.param({"alignment": replace(MIRRORED, binding=MIRRORED.binding.with_loss(103, 103))}, 2, id="lost"),
+        pytest.param({"stream": stream(105), "restored_to": 4}, 4, id="purged after the backup"),
+        pytest.param({"stream": stream(105), "restored_to": 3}, 3, id="newer than the backup"),
+    ],
+)
+def test_job_that_the_stream_lacks_is_finished_only_if_it_comes_from_a_backup(changes, expected):
+    reading = Reading(SOURCED, {MARK: consumer(104)}, stream())._replace(**changes)
+    assert progress_after(UNKNOWN, MARK, reading, 1).finished_to == expected
 
 
 @pytest.mark.spec("O1300")
