@@ -10,7 +10,6 @@ class MigratingChannel(Reply):
     id: int
     messages: int
     receives_dead_letters: bool = False
-    refuse_when_full: bool = False
     trouble: str = ""
     """Why the server cannot answer for the channel, or ""."""
 
@@ -28,8 +27,6 @@ class MigratingDurable(Reply):
     backlog: int
     """The number of stored messages that the durable itself has not acknowledged."""
     is_moved: bool
-    keeps_jobs: bool = False
-    """Whether the durable was moved with `--keep`, and its channel is a work queue, which therefore fills up."""
     stream: str = ""
     consumer: str = ""
     """The consumer in the durable's mark. For a durable that has not moved, one that exists nevertheless, or ""."""

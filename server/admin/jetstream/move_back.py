@@ -84,7 +84,7 @@ def move_back(
     owner = confirm_for(address, [(channel, durable)], options.owner, f"{effect}. Continue?", yes=yes)
 
     result = run_linked(address, lambda data: rollback.run(data, owner))
-    document = durable.document("refused", "moved_stream", "moved_consumer", "keeps_jobs") | result.document("marks")
+    document = durable.document("refused", "moved_stream", "moved_consumer") | result.document("marks")
     unmarked = "" if result.was_moved else "is not marked as moved, so nothing was changed. It "
     show_result(document, f"durable {quote(durable.durable)} {unmarked}{describe_position(result)}", as_json=as_json)
     _print_reset_hint(address, channel, durable, result)

@@ -1,26 +1,19 @@
-"""Moves one durable, or all durables of one channel, to JetStream consumers (`stan-admin jetstream move-durable`)."""
+"""Moves one durable to a JetStream consumer (`stan-admin jetstream move-durable`)."""
 
 import dataclasses
-import sys
-from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final
-
-import typer
 
 from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import DataLink, run_linked
 from server.admin.consumers.durables import (
     confirm_for,
     describe_durable,
-    durable_pages,
     find_durable,
-    wait_for_earlier_removals,
 )
 from server.admin.jetstream.move_requests import request_to_end
-from server.admin.terminal.output import clean, counted, finish_dry_run, show_result, warn
+from server.admin.terminal.output import counted, finish_dry_run, show_result, warn
 from server.config.units import format_duration, quote
-from server.errors import ServerError
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, DurableInfo, MoveDurable, PlanDurableMove
 
 MAY_DECLARE: Final = (
@@ -61,17 +54,11 @@ class MoveDurableOptions:
 
 @dataclass(slots=True)
 class Move:
-    """The move of one durable, with the planned consumer and the eventual result or error."""
+    """The move of one durable, with the consumer that is planned for it."""
 
     durable: DurableInfo
     options: MoveDurableOptions
     plan: ConsumerPlan | None = None
-    result: ConsumerInfo | None = None
-    error: str = ""
-
-    @property
-    def subject(self) -> str:
-        return describe_durable(self.durable, self.options.channel)
 
     @property
     def planned(self) -> ConsumerPlan:
@@ -104,24 +91,12 @@ class Move:
         """Move the durable, however long that takes, unless its channel has left `owner`. Raises ServerError."""
         request = MoveDurable(**self._fields(), poll=True, progress=True)
         result: ConsumerInfo = await request_to_end(data, request, owner)
-        self.result = result
         return result
 
     def _fields(self) -> dict[str, Any]:
         fields = asdict(self.options) | {"id": self.durable.id}
         del fields["owner"]
         return fields
-
-    def document(self) -> dict[str, Any]:
-        document = self.durable.document("refused")
-        if self.error:
-            return document | {"error": self.error}
-        if self.result is not None:
-            return document | self.result.document("declarable", "marks")
-        assert self.plan is not None
-        if not self.plan.existed:  # an offline durable still counts pending messages that the channel has removed
-            document["unacked"] = min(self.durable.unacked, self.plan.pending)
-        return document | self.plan.document("unique_name", "declarable", "compared", "marks")
 
 
 def move_one(
@@ -140,92 +115,20 @@ def move_one(
         return move, await move.prepare(data, dry_run=dry_run)
 
     move, plan = run_linked(address, prepare)
-    _print_notes(plan)
+    for note in plan.notes:
+        warn(f"consumer {quote(plan.consumer)}: {note}")
     if dry_run:
         _print_usage(plan, plan)
-        finish_dry_run(_effect(move, plan), move.document(), as_json=as_json)
+        document = move.durable.document("refused") | plan.document("unique_name", "declarable", "compared", "marks")
+        if not plan.existed:  # an offline durable still counts pending messages that the channel has removed
+            document["unacked"] = min(move.durable.unacked, plan.pending)
+        finish_dry_run(_effect(move, plan), document, as_json=as_json)
 
-    owner = _confirm(address, options, [(move, plan)], _effect(move, plan), yes=yes)
+    question = f"{_effect(move, plan)}. Continue?"
+    owner = confirm_for(address, [(options.channel, move.durable)], options.owner, question, yes=yes)
     result = run_linked(address, lambda data: move.run(data, owner))
     _print_usage(result, plan)
     show_result(result.document("declarable", "marks"), describe_consumer(result, plan), as_json=as_json)
-
-
-def move_all(address: ClusterAddress, options: MoveDurableOptions, *, yes: bool, dry_run: bool, as_json: bool) -> None:
-    """Move every offline durable of a channel. Exit with status 1 if any durable is, or would be, left out."""
-    moves = run_linked(address, lambda data: _prepare_all(data, options, dry_run=dry_run))
-    if not moves and not dry_run:
-        run_linked(address, lambda data: wait_for_earlier_removals(data, options.channel))
-        moves = run_linked(address, lambda data: _prepare_all(data, options, dry_run=dry_run))
-    planned = [(move, move.plan) for move in moves if move.plan is not None]
-    prompts = not dry_run and not yes
-    for move in moves:
-        if move.plan is None:
-            _print_error(move)
-            continue
-        _print_notes(move.plan)
-        if dry_run:
-            _print_usage(move.plan, move.plan)
-        if prompts or (dry_run and not as_json):
-            print(clean(_effect(move, move.plan)), file=sys.stdout if dry_run else sys.stderr)
-
-    if planned and not dry_run:
-        owner = _confirm(address, options, planned, f"This moves {counted(len(planned), 'durable')}", yes=yes)
-        run_linked(address, lambda data: _run_all(data, planned, owner, is_quiet=as_json))
-
-    failed = sum(bool(move.error) for move in moves)
-    total = f"{len(moves) - failed:,} of {counted(len(moves), 'durable')}"
-    text = f"moved {total}"
-    if dry_run:
-        text = f"This moves {total}. Dry run: nothing was changed."
-    show_result([move.document() | ({"dry_run": True} if dry_run else {}) for move in moves], text, as_json=as_json)
-    if failed:
-        raise typer.Exit(1)
-
-
-async def _prepare_all(data: DataLink, options: MoveDurableOptions, *, dry_run: bool) -> list[Move]:
-    """Plan the moves of all durables of the channel, in the order of their IDs. Raises ServerError."""
-    moves: list[Move] = []
-    async for page in durable_pages(data, options.channel):
-        moves += [Move(durable, options, error=durable.refused) for durable in page.durables]
-    taken: set[tuple[str, str]] = set()
-    for move in (move for move in moves if not move.error):
-        try:
-            await move.prepare(data, dry_run=dry_run)
-            await move.take_name(data, taken, dry_run=dry_run)
-        except ServerError as error:
-            move.plan = None
-            move.error = str(error)
-    return moves
-
-
-async def _run_all(
-    data: DataLink, planned: list[tuple[Move, ConsumerPlan]], owner: str | None, *, is_quiet: bool
-) -> None:
-    """Run the moves in order, and report each as it ends. A failure does not stop the others."""
-    for move, plan in planned:
-        try:
-            result = await move.run(data, owner)
-        except ServerError as error:
-            move.error = str(error)
-            _print_error(move)
-        else:
-            _print_usage(result, plan)
-            if not is_quiet:
-                print(clean(f"{move.subject}: {describe_consumer(result, plan)}"), flush=True)
-
-
-def _confirm(
-    address: ClusterAddress,
-    options: MoveDurableOptions,
-    planned: Sequence[tuple[Move, ConsumerPlan]],
-    effect: str,
-    *,
-    yes: bool,
-) -> str | None:
-    """Prompt as `confirm_for` does, and return the cluster group in which the IDs are valid."""
-    shown = [(options.channel, move.durable) for move, _ in planned]
-    return confirm_for(address, shown, options.owner, f"{effect}. Continue?", yes=yes)
 
 
 def _effect(move: Move, plan: ConsumerPlan) -> str:
@@ -238,8 +141,9 @@ def _effect(move: Move, plan: ConsumerPlan) -> str:
     }
     listed = ", ".join(f"{key}: {value}" for key, value in settings.items())
     marking = "leaves the durable marked as moved" if plan.was_moved else "marks the durable as moved"
+    subject = describe_durable(move.durable, move.options.channel)
     return (
-        f"Moving {move.subject} {_action(move.options, plan)} {'push' if plan.deliver_subject else 'pull'} consumer"
+        f"Moving {subject} {_action(move.options, plan)} {'push' if plan.deliver_subject else 'pull'} consumer"
         f" {quote(plan.consumer)} of stream {quote(plan.stream)} at message {plan.next}{_destination(plan)} ({listed}),"
         f" and {marking}{_given_up(plan)}"
     )
@@ -278,11 +182,6 @@ def _destination(plan: ConsumerPlan) -> str:
     return f", delivering to {quote(plan.deliver_subject)}{queue}" if plan.deliver_subject else ""
 
 
-def _print_notes(plan: ConsumerPlan) -> None:
-    for note in plan.notes:
-        warn(f"consumer {quote(plan.consumer)}: {note}")
-
-
 def usage_note(result: ConsumerInfo, plan: ConsumerPlan) -> str:
     """Return how the new application must attach to its consumer, and treat its messages."""
     calls = "" if plan.deliver_subject else f". {BIND_CALLS}"
@@ -291,7 +190,3 @@ def usage_note(result: ConsumerInfo, plan: ConsumerPlan) -> str:
 
 def _print_usage(result: ConsumerInfo, plan: ConsumerPlan) -> None:
     warn(f"consumer {quote(result.consumer)}: {usage_note(result, plan)}")
-
-
-def _print_error(move: Move) -> None:
-    warn(f"cannot move {move.subject}: {move.error}")

@@ -1,4 +1,4 @@
-"""Moves the durables of all matching channels to JetStream, or back (`move-durable` with a pattern, O1361)."""
+"""Moves the durables of all matching channels to JetStream, or back (`move-durable` with a pattern or --all, O1361)."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -44,7 +44,7 @@ class _Found:
     def subject(self) -> Subject:
         durable = self.durable
         holder = f"queue group {durable.group}" if durable.group else f"client {durable.client}"
-        fields = {"channel": self.channel} | durable.document("refused", "moved_stream", "moved_consumer", "keeps_jobs")
+        fields = {"channel": self.channel} | durable.document("refused", "moved_stream", "moved_consumer")
         return Subject(f"{self.channel} {durable.durable} ({holder})", fields)
 
     async def require_unchanged(self, data: DataLink) -> None:

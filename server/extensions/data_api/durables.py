@@ -163,7 +163,6 @@ def _describe(port: BrokerPort, channel: Channel, durable: Durable) -> DurableIn
     if (mark := durable.moved) is not None:
         info.moved_stream = mark.stream
         info.moved_consumer = mark.consumer
-        info.keeps_jobs = mark.keeps_jobs
     return info
 
 

@@ -190,17 +190,17 @@ async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
         done = await scene.move("--all", "--yes", "--json")
         await client.close()
     assert (planned.status, done.status) == (1, 1)
-    released, *moved, online = json.loads(done.out)
+    online, released = (one for one in json.loads(done.out) if "error" in one)
     assert "exists, but does not match" in released["error"]
     assert "is online" in online["error"]
-    names = [one["consumer"] for one in moved]
-    assert names == [one["consumer"] for one in json.loads(planned.out)[1:-1]]
-    assert (names[0], len(set(names))) == ("a-b", len(durables))
+    names = [one["consumer"] for one in json.loads(done.out) if "error" not in one]
+    assert names == [one["consumer"] for one in json.loads(planned.out) if "error" not in one]
+    assert ("a-b" in names, len(set(names))) == (True, len(durables))
     for name in names:
         assert await scene.drain(name) == [1, 3]
     assert (await scene.api("CONSUMER.INFO", "released"))["created"] == foreign["created"]
     await scene.api("CONSUMER.DELETE", "released")
-    assert (await scene.move("--all", "--yes")).out.endswith("moved 8 of 8 durables\n")
+    assert (await scene.move("--all", "--yes")).out.endswith("6 already moved, 2 moved\n")
 
 
 @pytest.mark.spec("O742", "O1287")

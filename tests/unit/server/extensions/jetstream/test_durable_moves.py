@@ -165,7 +165,7 @@ def test_repeated_requests_create_one_consumer_and_mark_the_durable(leader: Lead
     assert ask(leader, PLAN, **DURABLE)["compared"] == 4
     send(leader, MOVE, **DURABLE, poll=True)
     leader.loop.move(POLL_S)
-    assert answers(leader) == [{"result": None}]
+    assert answers(leader) == [{"result": {"done": 3, "total": 4}}]
     leader.loop.move(CREATION_S - POLL_S - 1)
     for _ in range(2):
         send(leader, MOVE, **DURABLE, poll=True)
@@ -179,16 +179,12 @@ def test_repeated_requests_create_one_consumer_and_mark_the_durable(leader: Lead
 
 
 @pytest.mark.spec("O1287")
-@pytest.mark.parametrize(
-    ("verb", "fields", "has_progress"), [(MOVE, {}, False), (MOVE, {"progress": True}, True), (PLAN, {}, True)]
-)
-def test_poll_gets_the_progress_of_a_comparison(
-    leader: Leader, bridge: Any, verb: str, fields: dict[str, bool], has_progress: bool
-) -> None:
+@pytest.mark.parametrize("verb", [MOVE, PLAN])
+def test_poll_gets_the_progress_of_a_comparison(leader: Leader, bridge: Any, verb: str) -> None:
     bridge.read_s = POLL_S / 2.5
-    send(leader, verb, **DURABLE, poll=True, **fields)
+    send(leader, verb, **DURABLE, poll=True)
     leader.loop.move(POLL_S)
-    assert answers(leader) == [{"result": {"done": 2, "total": 4} if has_progress else None}]
+    assert answers(leader) == [{"result": {"done": 2, "total": 4}}]
 
 
 @pytest.mark.spec("O1287")
