@@ -219,7 +219,7 @@ def test_retry_does_not_reset_the_durable_that_now_has_the_id(tmp_path, monkeypa
 @pytest.mark.full
 def test_command_works_if_a_move_during_the_prompt_keeps_the_ids(tmp_path, monkeypatch):
     with two_groups(tmp_path) as groups:
-        for command in ("skip", "rm", "rm-several", "move-durable", "move-durable", "delete", "purge", "reset"):
+        for command in ("skip", "rm", "rm-several", "move-durable", "delete", "purge", "reset"):
             channel = Channel(groups.url)
             at_the_prompt(monkeypatch, channel.move)
             done = channel.run(command)
