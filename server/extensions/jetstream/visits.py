@@ -142,6 +142,8 @@ class Visits:
         capacity = _capacity(channel, limits)
         visited.turnover = _turnover(channel)
         reading = await self._read(channel, alignment)
+        if not self._shared.serves(channel):
+            return ""
 
         held_before = visited.held(channel)
         marks = reading.consumers if limits.is_work_queue else {}
