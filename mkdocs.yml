@@ -107,6 +107,7 @@ nav:
           - docs/reference/storage.md
           - docs/reference/upgrades.md
           - docs/reference/work-queues.md
+          - docs/reference/jetstream.md
           - docs/reference/kubernetes.md
       - CHANGELOG.md
       - Security policy: SECURITY.md

@@ -96,6 +96,26 @@ every round had at least {SAMPLES_MIN:,} messages, and a median only if all roun
 Each table comes from a single run, so a small difference may be noise even if it appears in every round.
 """
 
+BRIDGE: Final = """
+## The JetStream bridge
+
+These figures come from single runs with an embedded JetStream on 2 busy cores, so they show only the order of
+magnitude. Unless a row says otherwise, the server is standalone, with a file store.
+
+| load | `sync_interval: always` ([the default](operate/jetstream/storage.md#fsync)) | without it |
+|---|---:|---:|
+| asynchronous JetStream publishers (messages/s) | 600 | 37,000 |
+| the same with three replicas (share of the rate) | half | all |
+| median STAN publish, 200 messages/s over 60 mirrored channels, volume of 100 operations/s (ms) | 42 | 19 |
+| jobs that an `interest` stream removes (jobs/s) | 300 | not measured |
+| work queue with `max_msgs: 1000`, moved workers and publishers (jobs/s) | 1,620 | 3,470 |
+| the same with STAN publishers (jobs/s) | 5,100 to 8,500 | not measured |
+| the same with STAN publishers and `max_msgs: 100` (jobs/s) | 1,130 | not measured |
+
+The work queues ran for 5 s with jobs of 128 bytes. The publisher kept a quarter of the limit in flight, and the
+consumer acknowledged at once.
+"""
+
 COMPRESSION: Final = """
 ## Compression
 
@@ -496,7 +516,7 @@ def documents(results: dict[str, Row]) -> dict[Path, str]:
     bars = {title: _bars(loads, name) for name, title in APPLICATIONS.items()}
     title = "The rate of this server divided by the original's, with default options. Right of the line is faster."
     files = {
-        REPOSITORY / "docs" / "benchmarks.md": page + COMPRESSION + _all_conditions(results),
+        REPOSITORY / "docs" / "benchmarks.md": page + BRIDGE + COMPRESSION + _all_conditions(results),
         REPOSITORY / "docs" / "images" / "benchmarks.svg": chart(title, bars),
     }
     if results.keys() >= {*README_SUITES} and len({_conditions(results[suite]) for suite in README_SUITES}) == 1:
