@@ -102,7 +102,7 @@ BRIDGE: Final = """
 These figures come from single runs with an embedded JetStream on 2 busy cores, so they show only the order of
 magnitude. Unless a row says otherwise, the server is standalone, with a file store.
 
-| load | `sync_interval: always` ([the default](operate/jetstream/storage.md#fsync)) | without it |
+| figure | `sync_interval: always` ([the default](operate/jetstream/storage.md#fsync)) | without it |
 |---|---:|---:|
 | asynchronous JetStream publishers (messages/s) | 600 | 37,000 |
 | the same with three replicas (share of the rate) | half | all |
