@@ -292,6 +292,8 @@ def finish(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> No
     """Replace the nodes with nats-server, go back, replace them again, and delete the channels' data."""
     progress, *_unfinished_output = page.take("jetstream progress")
     terminal.run(alone(progress))
+    hand_over, *_output = page.take("jetstream finish")
+    terminal.run(alone(f"{hand_over.strip()} --max-bytes 10MB"))
     (print_config,), (serve,) = page.take("--print_nats_config"), page.take("nats-server -c")
     (wait_healthy,) = page.take("healthz")
 

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.clients.jetstream import TIMEOUT_S, Application, configure
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, trouble
+from tests.support.clients.publisher_moves import update
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, free_port
 from tests.support.network.tcp_line import TcpLine
@@ -207,3 +208,19 @@ def test_source_resumes_from_a_position_stored_by_an_earlier_release(tmp_path: P
             server.restart()
             assert app.copied("skewed", 3) == app.copied("expired", 1003) == (["1", "2", "3"], [])
             assert app.copied("reused", 2) == (["1", "2", "new 1", "new 2"], [])
+
+
+@pytest.mark.spec("O1510")
+def test_stream_that_can_drop_a_refusing_queues_jobs_is_refused_only_at_first(tmp_path: Path) -> None:
+    options = configure(tmp_path / "stan.conf", ["jobs"], streaming="store_limits { refuse_when_full: true }")
+    with jetstream_in(tmp_path) as nats:
+        app = Application(nats.url)
+        app.create("jobs", "1", max_msgs=5)
+        with ServerProcess(nats_url=nats.url, options=options):
+            trouble(app, "jobs", "drops its oldest messages")
+            update(app, "jobs", max_msgs=-1)
+            assert "warning" not in app.settled("jobs", 1)
+
+            update(app, "jobs", max_msgs=5)
+            app.write("jobs", "2")
+            assert "drops its oldest messages" in app.settled("jobs", 2)["warning"]

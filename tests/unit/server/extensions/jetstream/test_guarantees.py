@@ -7,8 +7,6 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.guarantees import Guarantees, differences, evictions
 
-pytestmark = pytest.mark.spec("O1640")
-
 LIMITS = EffectiveLimits(max_subs=0, max_msgs=100, max_bytes=1000, max_age_ns=0, max_inactivity_ns=0)
 CHANNEL = Guarantees(LIMITS, replicas=1, is_on_disk=True, finished={})
 QUEUE = CHANNEL._replace(limits=replace(LIMITS, refuse_when_full=True))
@@ -33,6 +31,7 @@ def keys(found):
     return {text.split()[2] for text in found}
 
 
+@pytest.mark.spec("O1640")
 @pytest.mark.parametrize(
     ("guarantees", "changes", "expected"),
     [
@@ -57,6 +56,7 @@ def test_stream_settings(guarantees, changes, expected):
     assert keys(differences(guarantees, STREAM | changes, CONSUMER)) == expected
 
 
+@pytest.mark.spec("O1640")
 @pytest.mark.parametrize(
     "changes",
     [

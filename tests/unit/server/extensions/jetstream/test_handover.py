@@ -7,12 +7,11 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.handover import settings_for
 
-pytestmark = pytest.mark.spec("O1642")
-
 LIMITS = EffectiveLimits(max_subs=0, max_msgs=0, max_bytes=100, max_age_ns=0, max_inactivity_ns=0)
 UNLIMITED = {"max_bytes": -1}
 
 
+@pytest.mark.spec("O1642")
 @pytest.mark.parametrize(
     ("config", "channel_bytes", "earlier", "cap", "expected"),
     [
