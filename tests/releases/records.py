@@ -25,7 +25,7 @@ from server.broker.limits import protection
 from server.broker.requests import marks
 from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity
-from server.extensions.jetstream import binding, consumer_plans, frames, position
+from server.extensions.jetstream import binding, consumer_plans, frames, guarantees, position
 from server.extensions.jetstream.status import Losses
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
@@ -235,6 +235,13 @@ def read_tally(content: bytes) -> object:
     return found.attempts, found.interruptions
 
 
+def write_mirrored(stamp: frames.HeaderStamp) -> bytes:
+    """Return the frame of a single message, without its subject and inbox."""
+    framer = frames.Framer("jobs", "inbox", b"JOBS", 10, 1000)
+    (frame,) = framer.frames(stamp.sequence, framer.records(stamp.sequence, MESSAGES))
+    return frame.removeprefix(b"HPUB jobs inbox ")
+
+
 def write_consumer(origin: consumer_plans.DurableIdentity) -> bytes:
     metadata = consumer_plans.finished_metadata(origin, 5, consumer_plans.DurablePosition(7, ((9, 10),)))
     return json.dumps({"config": {"metadata": metadata}}).encode()
@@ -408,11 +415,12 @@ SAMPLES = {
     "jetstream.publishers": Sample(
         (binding.CLOSED, binding.SOURCED), lambda it: {PUBLISHERS_KEY: b" ".join(it)}, decode=None
     ),
-    "mirrored message": single(
-        frames.HeaderStamp(7, 99),
-        lambda it: frames.Framer(b"", b"JOBS", 10, 1000).frames(it.sequence, MESSAGES)[0],
-        frames.stamp_of,
+    "jetstream.finished": Sample(
+        {"max_bytes": 1024, "retention": "interest"},
+        lambda it: {guarantees.FINISHED_KEY: json.dumps(it).encode()},
+        guarantees.finished_settings,
     ),
+    "mirrored message": single(frames.HeaderStamp(7, 99), write_mirrored, frames.stamp_of),
     "consumer metadata": single(
         consumer_plans.DurableIdentity("prod", "jobs", "", "work", "crew"),
         write_consumer,

@@ -15,7 +15,7 @@ from server.extensions.jetstream.streams import Info
 from store.entries.operations import MoveMark
 
 
-class Reading(NamedTuple):
+class StreamReading(NamedTuple):
     """What one visit has read, in this order."""
 
     alignment: Alignment
@@ -41,7 +41,7 @@ class JobProgress(NamedTuple):
 UNKNOWN: Final = JobProgress()
 
 
-def progress_after(before: JobProgress, mark: MoveMark, reading: Reading, first_stored: int) -> JobProgress:
+def progress_after(before: JobProgress, mark: MoveMark, reading: StreamReading, first_stored: int) -> JobProgress:
     """Return a durable's progress after a visit. `first_stored` is the channel's first sequence."""
     alignment, consumer, stream = reading.alignment, reading.consumers[mark], reading.stream
     unchanged = JobProgress(before.finished_to, created=before.created)

@@ -18,7 +18,7 @@ from server.config.channel_limits import EffectiveLimits
 from server.errors import ServerError
 from server.extensions.jetstream.alignment import Alignment
 from server.extensions.jetstream.api import stream_info
-from server.extensions.jetstream.finished_jobs import UNKNOWN, JobProgress, Reading, progress_after
+from server.extensions.jetstream.finished_jobs import UNKNOWN, JobProgress, StreamReading, progress_after
 from server.extensions.jetstream.moved_consumers import MovedConsumers
 from server.extensions.jetstream.purge_rules import PARTS
 from server.extensions.jetstream.runner import Shared
@@ -155,7 +155,7 @@ class Visits:
             self.request(channel, is_urgent=held < held_before and 2 * held_before >= capacity)
         return await trim(self._shared, channel, reading, partial(self.request, channel))
 
-    async def _read(self, channel: Channel, alignment: Alignment) -> Reading:
+    async def _read(self, channel: Channel, alignment: Alignment) -> StreamReading:
         port, moved = self._port, self._moved
         consumers = {mark: await moved.read(mark) for mark in moved.marks_of(channel, alignment.stream)}
         # The stream is read last, so that a job that it drops in between does not count as finished.
@@ -168,7 +168,7 @@ class Visits:
         if consumers and port.state.restored_ns:
             search = partial(port.store.reads.first_message_at_or_after, channel, port.state.restored_ns + 1)
             restored_to = await read_loaded(port.shell, search) - 1
-        return Reading(alignment, consumers, stream, restored_to)
+        return StreamReading(alignment, consumers, stream, restored_to)
 
 
 def _turnover(channel: Channel) -> int:

@@ -7,7 +7,7 @@ import pytest
 from server.extensions.jetstream.alignment import Alignment
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.crossing import Crossing
-from server.extensions.jetstream.finished_jobs import UNKNOWN, JobProgress, Reading, progress_after
+from server.extensions.jetstream.finished_jobs import UNKNOWN, JobProgress, StreamReading, progress_after
 from server.extensions.jetstream.position import SourcePosition
 from server.extensions.jetstream.status import Losses
 from store.entries.operations import MoveMark
@@ -53,7 +53,7 @@ def stream(first=101, last=120, retention="limits", created=OLD, first_ts=OLD):
     ],
 )
 def test_job_is_finished_only_if_the_consumer_could_receive_it(before, floor, info, removed_to, expected):
-    after = progress_after(before, MARK, Reading(SOURCED, {MARK: consumer(floor)}, info), removed_to + 1)
+    after = progress_after(before, MARK, StreamReading(SOURCED, {MARK: consumer(floor)}, info), removed_to + 1)
     assert (after.finished_to, after.hold.reason) == expected
 
 
@@ -69,7 +69,7 @@ def test_job_is_finished_only_if_the_consumer_could_receive_it(before, floor, in
     ],
 )
 def test_job_that_the_stream_lacks_is_finished_only_if_it_comes_from_a_backup(changes, expected):
-    reading = Reading(SOURCED, {MARK: consumer(104)}, stream())._replace(**changes)
+    reading = StreamReading(SOURCED, {MARK: consumer(104)}, stream())._replace(**changes)
     assert progress_after(UNKNOWN, MARK, reading, 1).finished_to == expected
 
 
