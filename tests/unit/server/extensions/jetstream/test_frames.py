@@ -27,8 +27,8 @@ def test_a_frame_has_the_expected_stream_sequence_and_the_channel_sequence() -> 
     ]
     (first,), (second,) = frames(9, messages), frames(10, messages[1:])
     headers = (
-        b"NATS/1.0\r\nNats-Expected-Last-Sequence: 108\r\nNats-Expected-Stream: a%d\r\n"
-        b"Stan-Sequence: 9\r\nStan-Timestamp: 5\r\n\r\n"
+        b"NATS/1.0\r\nNats-Expected-Last-Sequence: 108\r\nStan-Sequence: 9\r\nStan-Timestamp: 5\r\n"
+        b"Nats-Expected-Stream: a%d\r\n\r\n"
     )
     assert first == b"HPUB js.a inbox %d %d\r\n%bone\r\n" % (len(headers), len(headers) + 3, headers)
     assert second.endswith("\r\nStan-Reply: zurück.1 x\r\n\r\n\r\n".encode())
