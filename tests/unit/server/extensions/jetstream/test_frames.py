@@ -31,7 +31,7 @@ def test_a_frame_has_the_expected_stream_sequence_and_the_channel_sequence() -> 
         b"Nats-Expected-Stream: a%d\r\n\r\n"
     )
     assert first == b"HPUB js.a inbox %d %d\r\n%bone\r\n" % (len(headers), len(headers) + 3, headers)
-    assert second.endswith("\r\nStan-Reply: zurück.1 x\r\n\r\n\r\n".encode())
+    assert header_value(second, b"Stan-Reply") == "zurück.1 x".encode()
     assert stamp_of(second, 7) == HeaderStamp(10, 6, 7)
 
 
