@@ -99,21 +99,26 @@ Each table comes from a single run, so a small difference may be noise even if i
 BRIDGE: Final = """
 ## The JetStream bridge
 
-These figures come from single runs with an embedded JetStream on 2 busy cores, so they show only the order of
+These figures come from short runs with an embedded JetStream on 2 busy cores, so they show only the order of
 magnitude. Unless a row says otherwise, the server is standalone, with a file store.
 
 | figure | `sync_interval: always` ([the default](operate/jetstream/storage.md#fsync)) | without it |
 |---|---:|---:|
 | asynchronous JetStream publishers (messages/s) | 600 | 37,000 |
 | the same with three replicas (share of the rate) | half | all |
-| median STAN publish, 200 messages/s over 60 mirrored channels, volume of 100 operations/s (ms) | 42 | 19 |
-| jobs that an `interest` stream removes (jobs/s) | 300 | not measured |
+| slow volume: median latency of a STAN publish (ms) | 43 | 18 |
+| slow volume: lag of the mirrors (s) | 9 | 0 |
+| ordinary disk: one mirror copies a backlog (messages/s) | 19,000 to 42,000 | not measured |
+| an `interest` stream removes finished jobs (jobs/s) | 300 | not measured |
 | work queue with `max_msgs: 1000`, moved workers and publishers (jobs/s) | 1,620 | 3,470 |
 | the same with STAN publishers (jobs/s) | 5,100 to 8,500 | not measured |
 | the same with STAN publishers and `max_msgs: 100` (jobs/s) | 1,130 | not measured |
 
-The work queues ran for 5 s with jobs of 128 bytes. The publisher kept a quarter of the limit in flight, and the
-consumer acknowledged at once.
+- The slow volume was emulated, with 100 operations/s. For 60 s, 60 mirrored channels received a total of 200 messages/s
+  of 500 bytes. The figures without fsync are those of the previous release.
+- The backlog had 312,500 messages of 128 bytes, and was copied six times.
+- The work queues ran for 5 s with jobs of 128 bytes. The publisher kept a quarter of the limit in flight, and the
+  consumer acknowledged at once.
 """
 
 COMPRESSION: Final = """
