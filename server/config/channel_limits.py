@@ -111,6 +111,16 @@ class EffectiveLimits:
     def is_work_queue(self) -> bool:
         return self.remove_acked or self.refuse_when_full or self.stays_work_queue
 
+    def may_keep_more(self, other: EffectiveLimits) -> bool:
+        """Return whether a channel may keep a message that it would remove or refuse under `other`."""
+        pairs = (
+            (self.max_msgs, other.max_msgs),
+            (self.max_bytes, other.max_bytes),
+            (self.max_age_ns, other.max_age_ns),
+        )
+        is_raised = any(theirs > 0 and not 0 < ours <= theirs for ours, theirs in pairs)
+        return is_raised or self.refuse_when_full != other.refuse_when_full
+
     def dead_letter_channel(self, channel_name: str) -> str:
         """Return the dead-letter channel of `channel_name`, or an empty string if dead letters are dropped."""
         return self.dead_letters.replace(CHANNEL_PLACEHOLDER, channel_name)

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from server.config.nats_jetstream import SYNC_COST
 from tests.support.clients.jetstream import Application
 from tests.support.servers.releases import Release, former
 from tests.support.servers.server_process import ServerProcess
@@ -28,7 +29,10 @@ def test_configuration_is_checked_while_the_old_server_runs(former: Release, tmp
         app = Application(server.url)
         assert app.publish("orders", "first") == ""
         app.settled("orders", 1)
-        assert check() == (0, ["nats-streaming-server: configuration is valid"])
+        assert check() == (
+            0,
+            [f"nats-streaming-server: note: {SYNC_COST}", "nats-streaming-server: configuration is valid"],
+        )
 
         config.write_text(text + "accounts { SHOP { jetstream: enabled } }")
         status, lines = check()

@@ -200,8 +200,9 @@ def delivery_settings(
         max_deliver = -1
         notes.append(
             "JetStream has no dead letters, so the consumer redelivers a failing message without limit instead of"
-            " making it a dead letter, and that message counts against max_ack_pending. Let the"
-            " application store and terminate such messages, or drop them with `nats consumer edit --max-deliver`"
+            " making it a dead letter. That message counts against max_ack_pending, and a work queue keeps all later"
+            " jobs until it is full. Let the application store and terminate such messages, or drop them with"
+            " `nats consumer edit --max-deliver`"
         )
     elif is_prepared and max_deliver == 1:
         max_deliver = 2

@@ -16,21 +16,25 @@ NEARLY_FULL: Final = 0.75
 """The share of its limit from which a stream that refuses publishes is purged as soon as one message can go."""
 
 
-def is_trimmed(config: Info, channel: str, limits: EffectiveLimits) -> bool:
+def is_trimmed(config: Info, channel: str) -> bool:
     """Return False for a stream that is not the channel's own, or that has been handed over to the operator."""
     if channel_of(config) != channel or config["retention"] != "limits":
         return False
-    would_stay_full = limits.refuse_when_full and config["discard"] == "new"
+    would_stay_full = config["discard"] == "new" and is_managed(config, "discard")
     return would_stay_full or is_managed(config, "max_bytes")
 
 
-def first_wanted(info: Info, limits: EffectiveLimits) -> int:
-    """Return the sequence from which a stream's messages fit the channel's limits, judging by their mean size."""
-    state = info["state"]
-    if limits.refuse_when_full:  # half of the stream stays free for new jobs
-        load = 2 * max(_load(state, limits.max_msgs, limits.max_bytes), _refusing_load(info))
-    else:  # JetStream enforces `max_msgs` itself
+def first_wanted(info: Info, limits: EffectiveLimits, *, is_switched: bool) -> int:
+    """Return the sequence from which a stream's messages fit their limits, judging by their mean size."""
+    config, state = info["config"], info["state"]
+    if not limits.refuse_when_full:  # JetStream enforces `max_msgs` itself
         load = _load(state, 0, limits.max_bytes)
+    elif not is_switched:
+        load = _load(state, limits.max_msgs, limits.max_bytes)
+    else:  # half of the stream stays free for new jobs
+        max_msgs = config["max_msgs"] if config["max_msgs"] > 0 else limits.max_msgs
+        max_bytes = config["max_bytes"] if config["max_bytes"] > 0 else limits.max_bytes
+        load = 2 * _load(state, max_msgs, max_bytes)
     excess = state["messages"] - math.floor(state["messages"] / load) if load > 1 else 0
     return int(state["first_seq"] + excess)
 

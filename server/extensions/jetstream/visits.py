@@ -1,6 +1,6 @@
 """Visits the streams of the channels that have changed or hold jobs, so that an idle channel costs nothing.
 
-A *visit* reads the consumers of the channel's moved durables, and then the stream. From that it decides which jobs are
+A *visit* reads the consumers of a work queue's moved durables, and then the stream. From that it decides which jobs are
 finished (`finished_jobs.py`), and purges the stream (`trimming.py`).
 """
 
@@ -89,7 +89,7 @@ class Visits:
         if PARTS * changes >= capacity or 2 * visited.held(channel) >= capacity:
             self.request(channel, is_urgent=True)
         # A stream that refuses publishes can be full long before its channel, because it counts the headers too.
-        elif visited.progress or (limits.refuse_when_full and channel.name in self._port.feeds):
+        elif visited.progress or (limits.refuse_when_full and channel.name in self._port.feeds) or not visited.turnover:
             self.request(channel)
 
     def request(self, channel: Channel, *, is_urgent: bool = False) -> None:
@@ -141,13 +141,14 @@ class Visits:
         limits = self._port.limits_of(channel.name)
         capacity = _capacity(channel, limits)
         visited.turnover = _turnover(channel)
-        reading = await self._read(channel, alignment)
+        # Any other channel promises its durables no more than its limits.
+        marks = self._moved.marks_of(channel, alignment.stream) if limits.is_work_queue else []
+        reading = await self._read(channel, alignment, marks)
         if not self._shared.serves(channel):
             return ""
 
         held_before = visited.held(channel)
-        marks = reading.consumers if limits.is_work_queue else {}
-        known = {mark: visited.progress.get(mark, UNKNOWN) for mark in marks}
+        known = {mark: visited.progress.get(mark, UNKNOWN) for mark in reading.consumers}
         visited.progress = {mark: progress_after(one, mark, reading, channel.first_seq) for mark, one in known.items()}
         held = visited.held(channel)
         is_mirror_behind = PARTS * (channel.last_seq - alignment.last) >= capacity
@@ -155,9 +156,9 @@ class Visits:
             self.request(channel, is_urgent=held < held_before and 2 * held_before >= capacity)
         return await trim(self._shared, channel, reading, partial(self.request, channel))
 
-    async def _read(self, channel: Channel, alignment: Alignment) -> StreamReading:
+    async def _read(self, channel: Channel, alignment: Alignment, marks: list[MoveMark]) -> StreamReading:
         port, moved = self._port, self._moved
-        consumers = {mark: await moved.read(mark) for mark in moved.marks_of(channel, alignment.stream)}
+        consumers = {mark: await moved.read(mark) for mark in marks}
         # The stream is read last, so that a job that it drops in between does not count as finished.
         stream = await stream_info(self._shared.jetstream, alignment.stream)
         for mark, consumer in consumers.items():

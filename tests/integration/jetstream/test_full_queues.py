@@ -207,6 +207,8 @@ def test_reload_succeeds_only_once_the_stream_has_its_limits(tmp_path: Path) -> 
         assert (config["max_msgs"], config["discard"]) == (8, "new")
 
         nats.stop()
+        mirroring(file, "max_msgs: 8, max_subs: 5, refuse_when_full: true")
+        assert signal_command.run(f"reload={server.pid}") == 0
         mirroring(file, "max_msgs: 16, refuse_when_full: true")
         assert signal_command.run(f"reload={server.pid}") == 1
         server.wait_for_log("their streams may still have the old ones")
@@ -214,3 +216,25 @@ def test_reload_succeeds_only_once_the_stream_has_its_limits(tmp_path: Path) -> 
         app.settled("jobs", 0)
         assert signal_command.run(f"reload={server.pid}") == 0
         assert app.api("STREAM.INFO.jobs")["config"]["max_msgs"] == 16
+
+
+@pytest.mark.spec("O1624")
+def test_stream_of_a_blocked_mirror_gets_raised_limits_but_no_lower_ones(tmp_path: Path) -> None:
+    """The stream has the only copy of what the other publisher writes."""
+    file = tmp_path / "stan.conf"
+    with (
+        jetstream_in(tmp_path) as nats,
+        ServerProcess(nats_url=nats.url, options=mirroring(file, "max_msgs: 4")) as server,
+    ):
+        app = Application(nats.url)
+        assert app.publish("jobs", "mirrored") == ""
+        app.settled("jobs", 1)
+        app.write("jobs", "early")
+        trouble(app, "jobs", "another publisher")
+
+        for max_msgs, expected in ((2, 4), (8, 8)):
+            server.stop()
+            mirroring(file, f"max_msgs: {max_msgs}")
+            server.start()
+            trouble(app, "jobs", "another publisher")
+            assert app.api("STREAM.INFO.jobs")["config"]["max_msgs"] == expected

@@ -12,7 +12,7 @@ from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity
 from server.errors import DataError
 from server.extensions.jetstream.api import JetStream, JetStreamError, error_from_reply
-from server.extensions.jetstream.replicas import Replicas
+from server.extensions.jetstream.replicas import Replicas, require_all_online
 from server.extensions.jetstream.streams import Destination, find_or_create
 from server.storage.streams.identity import check_identity
 from tests.support.network.nats_process import HOST, NatsProcess, free_port
@@ -52,13 +52,30 @@ async def settle(url: str, replicas: Replicas, count: int) -> None:
             await asyncio.sleep(0.2)
 
 
-@pytest.mark.spec("O765", "O764")
+async def check_online(url: str) -> None:
+    async with await RawNats.connect(url) as nats:
+        require_all_online(await Api(nats).request("STREAM.INFO.orders"))
+
+
+async def wait_for_refusal(url: str, text: str) -> None:
+    async with asyncio.timeout(120):
+        while True:
+            try:
+                await check_online(url)
+            except JetStreamError as error:  # the stream may be electing a leader
+                if text in str(error):
+                    return
+            await asyncio.sleep(0.2)
+
+
+@pytest.mark.spec("O765", "O764", "O1624")
 def test_stream_gains_replicas_as_the_nats_cluster_grows_unless_a_count_is_configured(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A stream has one replica per NATS server, up to three, until the test configures a count of 1.
 
-    The test also checks that a replica's directory is refused to a renamed or standalone NATS server.
+    The test also checks that a replica's directory is refused to a renamed or standalone NATS server, and that a
+    replica that is down is noticed.
     """
     ports = [free_port() for _ in range(3)]
     routes = json.dumps([f"nats://{HOST}:{port}" for port in ports[:2]])
@@ -83,6 +100,11 @@ def test_stream_gains_replicas_as_the_nats_cluster_grows_unless_a_count_is_confi
             check_identity(tmp_path / "n0", Identity("other", "test"))
         with pytest.raises(DataError, match="with replicas"):
             check_identity(tmp_path / "n0", Identity())
+        asyncio.run(check_online(nodes[0].url))
+        nodes[2].stop()
+        asyncio.run(wait_for_refusal(nodes[0].url, '"n2" is down'))
+        nodes[2].start()
+        asyncio.run(settle(nodes[0].url, default, 3))
         asyncio.run(settle(nodes[0].url, one, 1))
     assert caplog.text.count('Stream "orders" has one replica') == 1
     assert 'is on NATS server "n' in str(one.explained("orders", JetStreamError("stream is offline", 10118)))

@@ -18,8 +18,9 @@ from tests.support.servers.server_process import ServerProcess
 LIMIT = 100 * 1024
 
 
-def mirroring(path: Path, max_bytes: int = LIMIT) -> tuple[str, ...]:
-    return configure(path, [], jetstream='mirror: ["orders"]', streaming=f"store_limits {{ max_bytes: {max_bytes} }}")
+def mirroring(path: Path, max_bytes: int = LIMIT, more: str = "") -> tuple[str, ...]:
+    limits = f"store_limits {{ max_bytes: {max_bytes}\n {more} }}"
+    return configure(path, [], jetstream='mirror: ["orders"]', streaming=limits)
 
 
 def publish(app: Application, first: int, last: int, channel: str = "orders") -> Any:
@@ -51,6 +52,8 @@ def test_stream_is_purged_but_keeps_all_that_the_channel_has(tmp_path: Path) -> 
     conf = tmp_path / "stan.conf"
     with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=mirroring(conf)) as server:
         app = Application(nats.url)
+        create_durables(app, "orders", "stopped")  # it has no claim to more than the channel's limit
+        run(app, "move-durable orders stopped")
         assert publish(app, 1, 500)["state"]["messages"] == channel_count(app) == 500
 
         stream = publish(app, 501, 1500)
@@ -65,8 +68,21 @@ def test_stream_is_purged_but_keeps_all_that_the_channel_has(tmp_path: Path) -> 
 
 
 @pytest.mark.spec("O1300")
-def test_purge_spares_a_moved_durables_backlog_and_stops_while_its_consumer_is_missing(tmp_path: Path) -> None:
-    options = mirroring(tmp_path / "stan.conf", LIMIT // 4)
+def test_stream_is_purged_although_its_channel_is_always_recreated_before_it_is_full(tmp_path: Path) -> None:
+    options = mirroring(tmp_path / "stan.conf", LIMIT)
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options):
+        app = Application(nats.url)
+        for last in range(1, 15):
+            assert app.publish("orders", "x" * (LIMIT // 10)) == ""
+            app.settled("orders", last)
+            if last < 14:
+                assert app.admin("channels", "delete", "orders", "--yes").status == 0
+        wait_until(lambda: stored(app) <= 10, "a purge", timeout_s=TIMEOUT_S)
+
+
+@pytest.mark.spec("O1300")
+def test_purge_spares_a_moved_durables_jobs_and_stops_while_its_consumer_is_missing(tmp_path: Path) -> None:
+    options = mirroring(tmp_path / "stan.conf", LIMIT // 4, "remove_acked: true")
     with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options, monitoring=True) as server:
         app = Application(nats.url)
         create_durables(app, "orders", "d")

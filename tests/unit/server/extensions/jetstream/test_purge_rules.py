@@ -19,17 +19,22 @@ def stream(messages, size, **config):
 
 @pytest.mark.spec("O1300")
 @pytest.mark.parametrize(
-    ("changes", "limits", "expected"),
+    ("changes", "expected"),
     [
-        ({}, PLAIN, True),
-        ({"metadata": {}, "discard": "new"}, QUEUE, False),
-        ({"retention": "interest", "discard": "new"}, QUEUE, False),
-        ({"max_bytes": 5, "discard": "new"}, PLAIN, False),
-        ({"max_bytes": 5, "discard": "new"}, QUEUE, True),
+        pytest.param({}, True, id="managed"),
+        pytest.param({"metadata": {}, "discard": "new"}, False, id="the user's"),
+        pytest.param({"metadata": {"stan.channel": "foo"}, "discard": "new"}, False, id="released"),
+        pytest.param({"retention": "interest", "discard": "new"}, False, id="interest"),
+        pytest.param({"max_bytes": 5, "discard": "new"}, False, id="edited"),
+        pytest.param(
+            {"max_bytes": 5, "discard": "new", "metadata": METADATA | {"stan.discard": "new"}},
+            True,
+            id="made to refuse",
+        ),
     ],
 )
-def test_operators_stream_is_not_purged(changes, limits, expected):
-    assert is_trimmed(CONFIG | changes, "foo", limits) is expected
+def test_operators_stream_is_not_purged(changes, expected):
+    assert is_trimmed(CONFIG | changes, "foo") is expected
 
 
 @pytest.mark.spec("O1300", "O1625")
@@ -40,11 +45,18 @@ def test_operators_stream_is_not_purged(changes, limits, expected):
         pytest.param(stream(200, 20_000), PLAIN, 101, id="twice the size"),
         pytest.param(stream(80, 80), QUEUE, 31, id="half of a queue"),
         pytest.param(stream(20, 20, discard="new", max_msgs=20), QUEUE, 11, id="half of the stream's own limit"),
+        pytest.param(stream(80, 80, discard="new", max_msgs=1000), QUEUE, 1, id="the operator's higher limit"),
         pytest.param(stream(1, 9000), QUEUE, 2, id="one large job"),
     ],
 )
 def test_excess_is_estimated_from_the_mean_size(info, limits, first):
-    assert first_wanted(info, limits) == first
+    assert first_wanted(info, limits, is_switched=True) == first
+
+
+@pytest.mark.spec("O1625")
+def test_stream_of_a_mirrored_queue_keeps_as_much_as_its_channel():
+    assert first_wanted(stream(100, 100), QUEUE, is_switched=False) == 1
+    assert first_wanted(stream(200, 200), QUEUE, is_switched=False) == 101
 
 
 @pytest.mark.spec("O1625")

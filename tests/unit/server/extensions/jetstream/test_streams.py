@@ -119,7 +119,7 @@ def test_stream_that_the_operator_made_evict_loses_the_limits_of_a_refusing_queu
 @pytest.mark.parametrize(
     ("limits", "max_bytes", "changes"),
     [
-        (replace(QUEUE, refuse_when_full=False, max_msgs=0), 1000, {"max_bytes": 2000}),
+        (replace(QUEUE, refuse_when_full=False, max_msgs=0), 1000, {}),
         (QUEUE, 1000, {"max_bytes": 4000}),
         (replace(QUEUE, max_msgs=0), 1000, {"max_bytes": 19_600}),
         (QUEUE, 5000, {}),
