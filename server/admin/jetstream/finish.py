@@ -46,7 +46,7 @@ def finish(  # noqa: PLR0913, PLR0917  options of a command
     ] = None,
     accept_loss: Annotated[
         bool,
-        typer.Option("--accept-loss", help="Finish despite lost messages, weaker streams, or limits that evict."),
+        typer.Option("--accept-loss", help="Finish despite lost messages, and weaker streams or consumers."),
     ] = False,
     leave: Leave = None,
     groups: Groups = "",

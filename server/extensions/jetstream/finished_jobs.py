@@ -20,7 +20,7 @@ class StreamReading(NamedTuple):
 
     alignment: Alignment
     consumers: dict[MoveMark, Info | None]
-    """The consumer of each moved durable of a work queue. None if it is missing or may skip jobs."""
+    """The consumer of each moved durable that holds messages. None if it is missing or may skip some."""
     stream: Info
     restored_to: int = 0
     """The channel's last message that comes from a backup. This server may have purged those since (O1623)."""

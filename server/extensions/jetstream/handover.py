@@ -76,7 +76,7 @@ async def hand_over(mirrors: Mirrors, request: PlanHandover | HandOverStream) ->
     if reply.was_done:
         return reply
 
-    await _check_consumers(mirrors, info, result, limits, accept_loss=request.accept_loss)
+    await _check_consumers(mirrors, info, result, limits)
     if isinstance(request, PlanHandover):
         return reply
 
@@ -104,13 +104,14 @@ async def record_settings(port: BrokerPort, channel: Channel, settings: Info) ->
             raise ServerError(f"{result.text}: run the command again")
 
 
-async def _check_consumers(
-    mirrors: Mirrors, info: Info, result: Info, limits: EffectiveLimits, *, accept_loss: bool
-) -> None:
-    """Refuse to give a stream the configuration `result` if that would remove a message that is still needed."""
+async def _check_consumers(mirrors: Mirrors, info: Info, result: Info, limits: EffectiveLimits) -> None:
+    """Refuse to give a stream the configuration `result` if that would remove a message that is still needed.
+
+    `--accept-loss` does not waive this, because the operator passes it for all channels, and for losses that are listed.
+    """
     state, name = info["state"], result["name"]
     gets_interest = result["retention"] != info["config"]["retention"]
-    evicts = result["discard"] == "old" and 0 < result["max_bytes"] < state["bytes"] and not accept_loss
+    evicts = result["discard"] == "old" and 0 < result["max_bytes"] < state["bytes"]
     if not (gets_interest or evicts):
         return
 
@@ -131,5 +132,5 @@ async def _check_consumers(
             raise ServerError(
                 f"a max_bytes of {result['max_bytes']} may remove messages that consumer {quote(slowest['name'])} has"
                 f" not acknowledged, because stream {quote(name)} has {state['bytes']} bytes: let it catch up, give the"
-                " stream a max_bytes of your own (nats stream edit), or pass --accept-loss"
+                " stream a max_bytes of your own (nats stream edit), or delete the consumer if it is unused"
             )

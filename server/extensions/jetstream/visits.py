@@ -1,6 +1,6 @@
 """Visits the streams of the channels that have changed or hold jobs, so that an idle channel costs nothing.
 
-A *visit* reads the consumers of a work queue's moved durables, and then the stream. From that it decides which jobs are
+A *visit* reads the consumers of the channel's moved durables, and then the stream. From that it decides which jobs are
 finished (`finished_jobs.py`), and purges the stream (`trimming.py`).
 """
 
@@ -141,14 +141,15 @@ class Visits:
         limits = self._port.limits_of(channel.name)
         capacity = _capacity(channel, limits)
         visited.turnover = _turnover(channel)
-        # Any other channel promises its durables no more than its limits.
-        marks = self._moved.marks_of(channel, alignment.stream) if limits.is_work_queue else []
+        # A mirrored channel that is no work queue has had each message, and promises no more than its limits.
+        has_claims = limits.is_work_queue or alignment.position is not None
+        marks = self._moved.marks_of(channel, alignment.stream) if has_claims else []
         reading = await self._read(channel, alignment, marks)
         if not self._shared.serves(channel):
             return ""
 
         held_before = visited.held(channel)
-        known = {mark: visited.progress.get(mark, UNKNOWN) for mark in reading.consumers}
+        known = {mark: visited.progress.get(mark, UNKNOWN) for mark in marks if limits.is_work_queue}
         visited.progress = {mark: progress_after(one, mark, reading, channel.first_seq) for mark, one in known.items()}
         held = visited.held(channel)
         is_mirror_behind = PARTS * (channel.last_seq - alignment.last) >= capacity

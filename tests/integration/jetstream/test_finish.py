@@ -53,7 +53,7 @@ def test_streams_get_the_limits_that_jetstream_can_reserve(tmp_path: Path) -> No
 
         add_consumer(app, "a")
         app.write("a", "x" * 1000, "y" * 1000)
-        assert 'consumer "app" has not acknowledged' in finish(app, "--max-bytes", "1500", status=1)
+        assert 'consumer "app" has not acknowledged' in finish(app, "--max-bytes=1500", "--accept-loss", status=1)
         assert len(payloads(app, "a").split()) == 4
         work(app, "a", "app", 3)
         finish(app, "--max-bytes", "1500")
@@ -96,3 +96,20 @@ def test_work_queue_keeps_its_unfinished_jobs_and_its_backpressure(tmp_path: Pat
         update(app, "jobs", retention="limits")
         assert app.copied("jobs", 7)[0][-1] == "7"
         move(app, "jobs", "--back")
+
+
+@pytest.mark.spec("O1602", "O1642")
+def test_mirror_of_dead_letters_leaves_a_finished_stream_without_batches(tmp_path: Path) -> None:
+    """Such a stream would drop a failed message that an application parks there with its headers."""
+    limits = 'store_limits { max_bytes: 1MB, channels { jobs { max_deliveries: 1, dead_letters: "dead" } } }'
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: [">"]', streaming=limits)
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options) as server:
+        app = Application(nats.url)
+        mirror(app, "dead")
+        assert config_of(app, "dead")["allow_atomic"]
+
+        finish(app)
+        server.restart()
+        assert app.publish("dead", "3") == ""
+        app.settled("dead", 3)
+        assert not config_of(app, "dead").get("allow_atomic")

@@ -101,3 +101,19 @@ def test_purge_spares_a_moved_durables_jobs_and_stops_while_its_consumer_is_miss
         assert stored(app) == before + 200
 
         assert "gives up" not in run(app, "move-durable orders d")  # it had finished what is purged
+
+
+@pytest.mark.spec("O1300")
+def test_purge_spares_the_backlog_that_publishers_have_written_to_the_stream(tmp_path: Path) -> None:
+    options = mirroring(tmp_path / "stan.conf")
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options, monitoring=True) as server:
+        app = Application(nats.url)
+        create_durables(app, "orders", "d")
+        run(app, "move-durable orders d")
+        run(app, "move-publishers orders")
+        app.write("orders", *["x" * (LIMIT // 10)] * 30)
+        wait_for_problem(server, 'the stream is not purged, because consumer "d"')
+        assert stored(app) == 30
+
+        work(app, "orders", "d", 30)
+        wait_until(lambda: stored(app) <= 10, "a purge", timeout_s=TIMEOUT_S)
