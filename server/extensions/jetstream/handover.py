@@ -107,7 +107,7 @@ async def record_settings(port: BrokerPort, channel: Channel, settings: Info) ->
 async def _check_consumers(mirrors: Mirrors, info: Info, result: Info, limits: EffectiveLimits) -> None:
     """Refuse to give a stream the configuration `result` if that would remove a message that is still needed.
 
-    `--accept-loss` does not waive this, because the operator passes it for all channels, and for losses that are listed.
+    `--accept-loss` does not waive this, because it applies to all channels, and is meant for the listed losses.
     """
     state, name = info["state"], result["name"]
     gets_interest = result["retention"] != info["config"]["retention"]
