@@ -86,10 +86,11 @@ class Visits:
         if not changes:
             return
         capacity = _capacity(channel, limits)
-        if PARTS * changes >= capacity or 2 * visited.held(channel) >= capacity:
+        is_first = not visited.turnover  # the stream may have the messages of a deleted channel with this name
+        if is_first or PARTS * changes >= capacity or 2 * visited.held(channel) >= capacity:
             self.request(channel, is_urgent=True)
         # A stream that refuses publishes can be full long before its channel, because it counts the headers too.
-        elif visited.progress or (limits.refuse_when_full and channel.name in self._port.feeds) or not visited.turnover:
+        elif visited.progress or (limits.refuse_when_full and channel.name in self._port.feeds):
             self.request(channel)
 
     def request(self, channel: Channel, *, is_urgent: bool = False) -> None:
