@@ -36,6 +36,8 @@ class MigratingDurable(Reply):
     """A lower bound on the messages that the stream has removed before their delivery."""
     uncopied: int = 0
     """A lower bound on the messages that the channel has received since the move, and that the stream lacks."""
+    idle: str = ""
+    """A description of the consumer if it has a backlog and has not advanced since the move, or ""."""
     problem_kind: str = ""
     problem: str = ""
     """What is wrong with a moved durable's consumer. It is "" only if a check has just found nothing."""

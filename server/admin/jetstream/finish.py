@@ -9,8 +9,7 @@ import typer
 from server.admin.access.connection import ClusterAddress, Groups, with_connection_options
 from server.admin.access.data_requests import DataLink, run_linked
 from server.admin.jetstream.batches import SKIPPED, ItemBatch, Outcome, Subject
-from server.admin.jetstream.progress import Leave, Partitions, check_migration, show_report
-from server.admin.jetstream.progress_rows import DONE, LEFT
+from server.admin.jetstream.progress import AllowIdle, Leave, Partitions, check_migration, show_report
 from server.admin.terminal.arguments import USAGE_STATUS
 from server.admin.terminal.output import AsJson, DryRun, Yes, confirm, counted, fail, warn
 from server.config.units import friendly_bytes, parse_size, quote
@@ -49,6 +48,7 @@ def finish(  # noqa: PLR0913, PLR0917  options of a command
         typer.Option("--accept-loss", help="Finish despite lost messages, and weaker streams or consumers."),
     ] = False,
     leave: Leave = None,
+    allow_idle: AllowIdle = None,
     groups: Groups = "",
     partitions: Partitions = 0,
     yes: Yes = False,
@@ -64,15 +64,14 @@ def finish(  # noqa: PLR0913, PLR0917  options of a command
     The command can be repeated, also with another --max-bytes. The exit status is 1 if any stream is refused.
     """
     cap = 0 if max_bytes is None else _size(max_bytes)
-    report = check_migration(address, leave, groups, partitions, accept_loss=accept_loss)
+    report = check_migration(address, leave, allow_idle, groups, partitions, accept_loss=accept_loss)
     if not report.is_finished:
         show_report(report, is_all=False, as_json=as_json)
         fail("no stream was changed")
 
     batch = ItemBatch(as_json=as_json, dry_run=dry_run)
-    left = {row.channel for row in report.rows if row.state == LEFT}
-    done = [row.channel for row in report.rows if row.kind == "channel" and row.state == DONE]
-    requests = [PlanHandover(channel=name, max_bytes=cap, accept_loss=accept_loss) for name in done if name not in left]
+    done = report.finished_channels()
+    requests = [PlanHandover(channel=name, max_bytes=cap, accept_loss=accept_loss) for name in done]
     plans = run_linked(address, lambda data: batch.run(requests, _subject, partial(_plan, data)))
     for plan in plans:
         for note in _outcome("", plan).notes:  # the operator reads them before the prompt

@@ -12,14 +12,18 @@ from rich.text import Text
 
 from server.admin.access.connection import ClusterAddress, Groups, with_connection_options
 from server.admin.access.data_requests import DataLink, find_servers, run_linked
+from server.admin.jetstream.batches import CONCURRENT_ITEMS_MAX
+from server.admin.jetstream.progress_patterns import merged
 from server.admin.jetstream.progress_rows import (
     DONE,
     ERROR,
+    LEFT,
     Commands,
     Listing,
     Row,
     rows_of,
     with_accepted_losses,
+    with_idle_allowed,
     with_left,
 )
 from server.admin.jetstream.status import check_servers, describe_server
@@ -30,13 +34,21 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.nats.address import parse
 from server.protocol.data_requests import ServerInfo
-from server.protocol.migration_requests import ReadMigration
+from server.protocol.error_codes import ErrorCode, RefusedError
+from server.protocol.migration_requests import PlanHandover, ReadMigration
 
 Leave = Annotated[
     list[str] | None,
     typer.Option(
         metavar="PATTERN",
         help="Channels that are left behind on purpose, with their durables. Repeat the option for several.",
+    ),
+]
+AllowIdle = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="DURABLE",
+        help="Durable of a scheduled job, whose consumer need not have advanced yet. Repeat the option for several.",
     ),
 ]
 Partitions = Annotated[
@@ -53,8 +65,9 @@ Partitions = Annotated[
 @with_connection_options
 def progress(
     address: ClusterAddress,
-    is_all: Annotated[bool, typer.Option("--all", help="Also list the channels and durables that are done.")] = False,
+    is_all: Annotated[bool, typer.Option("--all", help="List each channel and durable, even if it is done.")] = False,
     leave: Leave = None,
+    allow_idle: AllowIdle = None,
     accept_loss: Annotated[
         bool,
         typer.Option("--accept-loss", help="Only warn of lost messages, and of weaker streams and consumers."),
@@ -66,20 +79,31 @@ def progress(
     """Show what is left of the migration, and whether it is safe to finish.
 
     It checks every channel and durable against JetStream, and lists those that need something, with the next step. LAG
-    is the number of messages that are outstanding on the side that is in use. The JSON output always has all rows.
+    is the number of messages that are outstanding on the side that is in use. Rows that need the same step share a
+    pattern. The JSON output always has all rows.
 
     The exit status is 0 only if no STAN client is connected, every durable has moved and its consumer exists, and every
     channel has a source. A channel that receives dead letters needs only a complete mirror. Warnings do not count.
-    No stream or consumer may guarantee less than its channel. The last step is then `jetstream finish`.
+    No stream or consumer may guarantee less than its channel, and a consumer with a backlog must have advanced since
+    the move. The last step is then `jetstream finish`.
     """
-    report = check_migration(address, leave, groups, partitions, accept_loss=accept_loss)
+    report = check_migration(address, leave, allow_idle, groups, partitions, accept_loss=accept_loss)
+    if report.is_finished and not as_json:
+        channels = report.finished_channels()
+        report = replace(report, handovers=run_linked(address, lambda data: _count_handovers(data, channels)))
     show_report(report, is_all=is_all, as_json=as_json)
     if not report.is_finished:
         raise typer.Exit(1)
 
 
 def check_migration(
-    address: ClusterAddress, leave: Sequence[str] | None, groups: str, partitions: int, *, accept_loss: bool
+    address: ClusterAddress,
+    leave: Sequence[str] | None,
+    allow_idle: Sequence[str] | None,
+    groups: str,
+    partitions: int,
+    *,
+    accept_loss: bool,
 ) -> MigrationReport:
     """Check all servers as the options of `progress` say, or exit."""
     for pattern in leave or ():
@@ -87,18 +111,37 @@ def check_migration(
             fail(f"--leave cannot be {quote(pattern)}, allowed: {PATTERN_ALLOWED}", status=2)
 
     group_names = groups.replace(",", " ").split()
+    commands = commands_for(address)
     report = run_linked(
-        address, lambda data: collect(data, group_names, partitions, leave or (), commands_for(address))
+        address, lambda data: collect(data, group_names, partitions, leave or (), commands, allow_idle=allow_idle or ())
     )
     options = [f"--leave={pattern}" for pattern in leave or ()]
-    if groups:
-        options.append(f"--groups={groups}")
+    options += (f"--allow-idle={name}" for name in allow_idle or ())
+    scope = [f"--groups={groups}"] if groups else []
+    options += scope
     if partitions:
         options.append(f"--partitions={partitions}")
     if accept_loss:
         options.append("--accept-loss")
         report = replace(report, rows=with_accepted_losses(report.rows))
-    return replace(report, last_step=commands_for(address).request("jetstream finish", options=options))
+    # A pattern could match channels that an incomplete report lacks.
+    steps = None if report.errors else merged(report.rows, commands, scope)
+    return replace(report, steps=steps, last_step=commands.request("jetstream finish", options=options))
+
+
+async def _count_handovers(data: DataLink, channels: Sequence[str]) -> int:
+    """Return the number of streams that `finish` is not known to have handed over."""
+    semaphore = asyncio.Semaphore(CONCURRENT_ITEMS_MAX)
+
+    async def is_waiting(channel: str) -> bool:
+        async with semaphore:
+            try:
+                plan = await data.request(PlanHandover(channel=channel, accept_loss=True))
+            except RefusedError as error:
+                return error.code != ErrorCode.NO_CHANNEL
+        return not (plan.was_done or plan.is_foreign)
+
+    return sum(await asyncio.gather(*map(is_waiting, channels)))
 
 
 def show_report(report: MigrationReport, *, is_all: bool, as_json: bool) -> None:
@@ -117,10 +160,19 @@ class MigrationReport:
     """The reasons why `rows` may be incomplete."""
     last_step: str = ""
     """The `finish` command with the same options."""
+    steps: Sequence[Row] | None = None
+    """The rows, of which those that need the same command are merged."""
+    handovers: int = 0
+    """The number of streams that `finish` has yet to hand over."""
 
     @property
     def is_finished(self) -> bool:
         return not self.errors and not any(row.blocks for row in self.rows)
+
+    def finished_channels(self) -> list[str]:
+        """Return the channels whose streams `finish` hands over."""
+        left = {row.channel for row in self.rows if row.state == LEFT}
+        return [row.channel for row in self.rows if row.kind == "channel" and row.channel not in left]
 
     def states(self, kind: str) -> dict[str, int]:
         """Return the number of rows of this kind in each state, the most frequent first."""
@@ -166,7 +218,13 @@ def _partition_error(servers: Sequence[ServerInfo], expected: int) -> str:
 
 
 async def collect(
-    data: DataLink, groups: Collection[str], partitions: int, leave: Sequence[str], commands: Commands
+    data: DataLink,
+    groups: Collection[str],
+    partitions: int,
+    leave: Sequence[str],
+    commands: Commands,
+    *,
+    allow_idle: Sequence[str] = (),
 ) -> MigrationReport:
     """Check every server. Raises ServerError.
 
@@ -193,7 +251,7 @@ async def collect(
 
     rows = rows_of(listings, status.rows, status.channels, commands)
     try:
-        rows = with_left(rows, leave)
+        rows = with_left(with_idle_allowed(rows, allow_idle), leave)
     except ServerError as error:
         if not errors:
             raise
@@ -223,11 +281,15 @@ async def read_listing(data: DataLink, server: ServerInfo) -> Listing:
 
 
 def render(report: MigrationReport, *, is_all: bool) -> Group:
-    rows = [row for row in report.rows if is_all or row.state != DONE]
+    rows = report.rows if is_all else [row for row in report.steps or report.rows if row.state != DONE]
     lines = [f"warning: {_name(row)}: {warning}" for row in report.rows for warning in row.warnings]
     lines += (_total(report, "channel"), _total(report, "durable"), counted(report.client_count, "STAN client"))
     if report.is_finished:
-        lines += ("It is safe to finish the migration.", f"The last step, which can be repeated: {report.last_step}")
+        waiting = f" {counted(report.handovers, 'stream')} must still be handed over." if report.handovers else ""
+        lines += (
+            f"It is safe to finish the migration.{waiting}",
+            f"The last step, which can be repeated: {report.last_step}",
+        )
     else:
         lines.append("The migration is not finished.")
 

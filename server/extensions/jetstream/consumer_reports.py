@@ -114,6 +114,7 @@ class ConsumerReport:
             else:
                 set_problem(durable, self._moved.problem(durable.id))
                 durable.consumer_lag = self._moved.lag(durable.id)
+                durable.idle = self._moved.idle(durable.id)
                 durable.dropped = self._moved.dropped(durable.id)
                 channel = state.channels_by_id[record.channel_id]
                 if channel.name in self._port.feeds:

@@ -16,7 +16,8 @@ from tests.support.monitoring.pages import fetch
 from tests.support.network.raw_nats import RawNats
 from tests.support.servers.server_process import ServerProcess
 
-LEAVE = ("--leave", "scratch")
+IDLE = ("--allow-idle", "billing")
+LEAVE = ("--leave", "scratch", *IDLE)
 
 
 def progress(app, *words):
@@ -80,8 +81,8 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
             assert progress(app)[0] == 1
             status, rows = progress(app, *LEAVE)
             assert (status, rows["billing"]["lag"], rows["scratch"]["state"]) == (0, 3, "left")
-            assert consumer_metrics(server) == ["lag_messages 3"]
-            assert "orders/billing" not in app.admin("jetstream", "progress").out
+            assert consumer_metrics(server) == ["lag_messages 3", "problem consumer_idle 1"]
+            assert "orders/billing" not in app.admin("jetstream", "progress", *IDLE).out
             assert "orders/billing" in app.admin("jetstream", "progress", "--all").out
 
             # The command checks at once, instead of relying on the leader's periodic check.
@@ -109,11 +110,8 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
             assert (status, rows["billing"]["state"]) == (1, "lost")
             assert progress(app, *LEAVE, "--accept-loss")[0] == 0
 
-            rows = asyncio.run(run_old_application(app, durable_name="billing"))
-            assert (rows["billing"]["state"], rows["billing"]["consumer"]) == ("both", "billing")
 
-
-@pytest.mark.spec("O1406")
+@pytest.mark.spec("O1406", "O1681", "O1683")
 def test_a_work_queue_moves_by_the_suggested_commands(tmp_path):
     limits = "store_limits { max_bytes: 1MB, refuse_when_full: true }"
     options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["orders"]', streaming=limits)
@@ -124,19 +122,13 @@ def test_a_work_queue_moves_by_the_suggested_commands(tmp_path):
         follow(asyncio.run(run_old_application(app, durable_name="billing"))["billing"])
         assert not progress(app)[1]["billing"]["warnings"]
 
-        # The old application returns, and the new one declares its consumer, which erases the consumer's origin.
-        app.api("CONSUMER.DELETE.orders.billing")
-        declared = {"durable_name": "billing", "ack_policy": "explicit"}
-        app.api("CONSUMER.CREATE.orders.billing", stream_name="orders", config=declared)
-        both = asyncio.run(run_old_application(app, durable_name="billing"))["billing"]
-        assert both["state"] == "both"
-        follow(both)
-
         follow(progress(app)[1]["orders"])
-        done = app.admin("jetstream", "progress")
-        assert done.status == 0
+        assert progress(app)[1]["billing"]["state"] == "idle"
+        done = app.admin("jetstream", "progress", *IDLE)
+        assert (done.status, "1 stream must still be handed over" in done.out) == (0, True)
         follow({"next": done.out.partition("can be repeated: ")[2]})
         assert app.api("STREAM.INFO.orders")["config"]["retention"] == "interest"
+        assert "handed over" not in app.admin("jetstream", "progress", *IDLE).out
 
 
 @pytest.mark.spec("O1351")
@@ -148,17 +140,16 @@ def test_a_message_that_only_the_channel_has_prevents_the_end(tmp_path):
         with ServerProcess(nats_url=nats.url, options=options):
             app.settled("orders", 1)
             follow(asyncio.run(run_old_application(app, durable_name="billing"))["billing"])
-            assert progress(app)[0] == 0
+            assert progress(app, *IDLE)[0] == 0
 
             assert app.publish("orders", "forgotten") == ""
             status, rows = progress(app)
             assert (status, rows["billing"]["state"]) == (1, "lost")
             assert "at least 1 message that the stream lacks" in rows["billing"]["note"]
-            assert progress(app, "--accept-loss")[0] == 0
+            assert progress(app, *IDLE, "--accept-loss")[0] == 0
 
             follow({"next": rows["billing"]["note"].split("`")[1]})
-            row = progress(app)[1]["billing"]
-            assert (row["state"], row["lag"]) == ("both", 2)
+            assert progress(app)[1]["billing"]["lag"] == 2
 
 
 @pytest.mark.spec("O1351")
@@ -174,7 +165,7 @@ def test_a_recreated_stream_does_not_count_the_messages_before_the_move_as_lost(
             app.settled("orders", 1)
             done = app.admin("jetstream", "move-durable", "orders", "billing", "--accept-loss", "--yes")
             assert done.status == 0, done
-            assert progress(app)[1]["billing"]["state"] == "done"
+            assert progress(app, *IDLE)[1]["billing"]["state"] == "done"
 
 
 @pytest.mark.spec("O1302")

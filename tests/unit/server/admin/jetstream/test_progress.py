@@ -7,7 +7,15 @@ import pytest
 from server.admin.access.connection import ClusterAddress
 from server.admin.jetstream import progress
 from server.admin.jetstream.progress import MigrationReport, commands_for
-from server.admin.jetstream.progress_rows import Commands, Listing, rows_of, with_accepted_losses, with_left
+from server.admin.jetstream.progress_patterns import merged
+from server.admin.jetstream.progress_rows import (
+    Commands,
+    Listing,
+    rows_of,
+    with_accepted_losses,
+    with_idle_allowed,
+    with_left,
+)
 from server.errors import ServerError
 from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_requests import NamePage, ServerInfo
@@ -76,7 +84,7 @@ def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
     [
         ({}, ("not moved", 3, MOVE)),
         ({"client": "", "group": "g"}, ("not moved", 3, "stan-admin jetstream move-durable a d --group g")),
-        ({"stream": "A", "consumer": "d", "is_online": True}, ("both", 3, f"{MOVE} --adopt")),
+        ({"stream": "A", "consumer": "d", "is_online": True}, ("both", 3, MOVE)),
         (MOVED, ("done", 9, "")),
         (MOVED | {"problem_kind": "consumer_lost", "dropped": 4}, ("lost", 9, "")),
         (MOVED | {"dropped": 4}, ("lost", 9, "")),
@@ -153,6 +161,72 @@ def test_dead_letters_are_a_warning():
     (letters,) = rows([channel(**DEAD)], statuses=[copy()])[0].warnings
     assert ("5 dead letters" in letters, "`stan-admin dead-letters replay a`" in letters) == (True, True)
     assert not rows([channel(**DEAD, messages=0)], statuses=[copy()])[0].warnings
+
+    (letters,) = rows([channel(**DEAD)], statuses=[copy(), copy(channel="b", **SOURCE)])[0].warnings
+    assert ("`stan-admin status`" in letters, "dead-letters replay" in letters) == (True, False)
+
+
+@pytest.mark.spec("O1680", "O1681")
+@pytest.mark.parametrize(
+    ("fields", "states"),
+    [
+        ({"problem_kind": "consumer_idle"}, ["idle", "idle", "done", "done"]),
+        ({"problem_kind": "consumer_idle", "dropped": 1}, ["lost", "idle", "lost", "done"]),
+        ({"problem_kind": "consumer_differs"}, ["weaker", "idle", "weaker", "done"]),
+        ({"problem_kind": "consumer_skips"}, ["error"] * 4),
+    ],
+)
+def test_idle_consumer_and_loss_each_need_their_own_option(fields, states):
+    found = rows([channel()], [durable(**MOVED, **fields, idle="it waits")], [copy(**SOURCE)])
+    allowed = with_idle_allowed(found, ["d"])
+    assert [
+        one[1].state for one in (found, with_accepted_losses(found), allowed, with_accepted_losses(allowed))
+    ] == states
+    assert allowed[1].warnings == ("it waits",)
+    with pytest.raises(ServerError, match='--allow-idle "e" matches no durable'):
+        with_idle_allowed(found, ["d", "e"])
+
+
+def steps(names, durables, leave=()):
+    found = rows([channel(name=name) for name in names], durables, [copy(channel=name) for name in names])
+    return [
+        row.next.removeprefix("stan-admin jetstream ")
+        for row in merged(with_left(found, leave), Commands())
+        if row.next
+    ]
+
+
+@pytest.mark.spec("O1682")
+def test_rows_are_merged_into_few_commands():
+    names = ["a.x", "a.y", "b.x.1", "b.y.2", "c"]
+    durables = [durable(channel=name, durable=name[0]) for name in names]
+    assert steps(names, durables) == ["move-durable '>'", "move-publishers '>'"]
+
+    durables[0].is_online = True
+    assert steps(names, durables)[:-1] == [
+        "move-durable 'a.*' a --client c",
+        "move-durable 'b.>' b --client c",
+        "move-durable c c --client c",
+    ]
+
+
+@pytest.mark.spec("O1682")
+def test_patterns_spare_what_is_left_behind_or_needs_another_step():
+    names = ["a.x", "a.y", "b.x", "b.y", "b.z"]
+    durables = [durable(channel=name) for name in names]
+    assert steps(names, durables, ["b.z"]) == [
+        "move-durable '*.x' d --client c",
+        "move-durable '*.y' d --client c",
+        "move-publishers '*.x' '*.y'",
+    ]
+
+    durables[0].consumer = "d"
+    assert steps(names, durables) == [
+        "move-durable 'b.*' d --client c",
+        "move-durable a.y d --client c",
+        "move-publishers '>'",
+        "move-durable a.x d --client c",
+    ]
 
 
 def test_commands_are_quoted_and_name_the_cluster_without_credentials():

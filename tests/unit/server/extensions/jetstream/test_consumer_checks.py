@@ -4,7 +4,14 @@ from typing import Any
 
 import pytest
 
-from server.extensions.jetstream.consumer_checks import count_dropped, first_needed, skipping_setting, slowest_needed
+from server.extensions.jetstream.consumer_checks import (
+    count_dropped,
+    first_needed,
+    is_idle,
+    newest_in_use,
+    skipping_setting,
+    slowest_needed,
+)
 from store.entries.operations import MoveMark
 
 BEFORE, AFTER = "1970-01-01T00:00:01Z", "1970-01-01T00:00:03Z"
@@ -72,6 +79,37 @@ def with_backlog(name: str, *, delivered: int, floor: int, pending: int = 1, una
     positions = {"delivered": {"stream_seq": delivered}, "ack_floor": {"stream_seq": floor}}
     counts = {"num_pending": pending, "num_ack_pending": unacked}
     return {"name": name, "config": {"durable_name": name}} | positions | counts
+
+
+@pytest.mark.spec("O1680")
+@pytest.mark.parametrize(
+    ("acks", "floor", "pending", "expected"),
+    [
+        pytest.param(0, 0, 1, True, id="new"),
+        pytest.param(0, 9, 1, True, id="recreated later"),
+        pytest.param(3, 3, 1, True, id="adopted"),
+        pytest.param(0, 3, 0, False, id="no backlog"),
+        pytest.param(1, 4, 1, False, id="advanced"),
+        pytest.param(1, 1, 1, False, id="advanced in a recreated stream"),
+    ],
+)
+def test_idle_consumer(acks: int, floor: int, pending: int, expected: bool) -> None:
+    info = {"ack_floor": {"consumer_seq": acks, "stream_seq": floor}, "num_pending": pending, "num_ack_pending": 0}
+    assert is_idle(info, MARK) == expected
+
+
+@pytest.mark.spec("O1680")
+def test_consumer_that_an_application_may_use_instead() -> None:
+    others = {
+        "unused": consumer(durable_name="unused"),
+        "reader": consumer(1),
+        "marked": consumer(1, durable_name="marked"),
+        "moved": consumer(1, durable_name="moved", metadata={"stan_state": "finished"}),
+    }
+    assert newest_in_use(others, {"marked"}) is None
+    bound = consumer(durable_name="bound") | {"push_bound": True}
+    older = consumer(1, created=BEFORE, durable_name="older")
+    assert newest_in_use(others | {"older": older, "bound": bound}, {"marked"}) == bound
 
 
 @pytest.mark.spec("O1514")

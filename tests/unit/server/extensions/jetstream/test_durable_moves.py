@@ -70,7 +70,7 @@ class Bridge:
             floor = {"stream_seq": 0}
             self.consumers[name] = {"name": name, "config": fields["config"], "ack_floor": floor, "num_ack_pending": 0}
             self.consumers[name] |= {"created": "1970-01-01T00:00:02Z", "delivered": floor | {"consumer_seq": 0}}
-            self.consumers[name]["num_pending"] = 4
+            self.consumers[name]["num_pending"] = 0
         elif verb.startswith("CONSUMER.DELETE."):
             del self.consumers[name]
         elif verb.startswith("CONSUMER.INFO."):
