@@ -256,7 +256,7 @@ def move_publishers(terminal: Terminal, shop: Shop, page: Page) -> None:
     shop.check_traffic()
     shop.report_pauses("first switch")
 
-    terminal.run(f"! {PROGRESS}", "orders.us …move-publishers orders.us…", "bills ledger …move-durable bills ledger…")
+    terminal.run(f"! {PROGRESS}", "bills ledger …move-durable bills ledger…", "…move-publishers 'orders.*'…58 channels")
     shop.stop("billing", "ledger")
     shop.wait_published("bills")
     terminal.run("stan-admin jetstream move-durable orders.eu billing --replace --yes --server local://")

@@ -1,6 +1,7 @@
 """Tests how the console, `stan-admin` and the metrics show a moved durable, with JetStream and a real browser."""
 
 import asyncio
+import json
 import shlex
 
 import pytest
@@ -39,7 +40,7 @@ async def admin(*words):
 
 
 @pytest.mark.spec("O1297", "O1298")
-async def test_moved_durable_is_a_problem_only_while_its_consumer_is_missing(server):
+async def test_moved_durable_is_a_problem_only_because_of_its_consumer(server):
     async with Browser() as chromium, await RawClient.connect(server.url, "shop") as client:
         billing = await client.subscribe("orders", durable_name="billing", auto_ack=False, max_in_flight=1)
         for _ in range(3):
@@ -55,7 +56,8 @@ async def test_moved_durable_is_a_problem_only_while_its_consumer_is_missing(ser
         (row,) = await rows(page, "consumers", 1)
         name, _, _, _, lag, lost, *_, state = row
         assert (name, lag, lost, state) == ("billing", "0", "0", "moved")
-        assert "billing" not in await admin("status", "--monitor", server.monitoring_url)
+        status = json.loads((await asyncio.to_thread(fetch, f"{server.monitoring_url}/streaming/statusz")).text)
+        assert {one["kind"] for one in status["problems"] if "billing" in str(one)} <= {"consumer_idle"}
         assert "billing" not in await admin("pending", "--monitor", server.monitoring_url)
         metrics = (await asyncio.to_thread(fetch, f"{server.monitoring_url}/metrics")).text.splitlines()
         assert {line.split()[-1] for line in metrics if line.startswith("stan_subscription_")} == {"0"}
@@ -68,5 +70,6 @@ async def test_moved_durable_is_a_problem_only_while_its_consumer_is_missing(ser
         await banner(page, ("billing", '"invoices"'))
         line = await page.run("problems.querySelector('.command button').click(), `${getSelection()}`")
         await admin(*shlex.split(line)[1:], "--yes")
-        await banner(page)
+        await asyncio.to_thread(in_process, "jetstream", "progress", "--server", server.url)  # which checks at once
+        await banner(page, ("billing", "has not advanced"))
         assert page.complaints == []
