@@ -47,6 +47,8 @@ class Outcome:
     notes: tuple[str, ...] = ()
     """Explanations that many items may share."""
     is_failure: bool = False
+    is_quiet: bool = False
+    """Whether only the totals and the JSON list show the item."""
 
     @classmethod
     def of_error(cls, error: ServerError) -> Outcome:
@@ -103,6 +105,8 @@ class ItemBatch:
 
     def report(self, subject: Subject, outcome: Outcome) -> None:
         self._outcomes.append((subject, outcome))
+        if outcome.is_quiet:
+            return
         line = f"{subject.label}: {outcome.result}"
         if outcome.detail:
             is_reason = outcome.is_failure or outcome.result == SKIPPED
