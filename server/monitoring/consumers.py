@@ -49,6 +49,12 @@ def lag(record: Record, channel: Channel) -> int:
     return max(channel.last_seq + 1 - max(unsettled(record).stop, channel.first_seq), 0)
 
 
+def consumer_lag(source: MonitoringSource, record: Record, channel: Channel) -> int | None:
+    """Return the backlog of a moved durable's JetStream consumer, or None unless the leader's last check has it."""
+    registry = source.registry_of(channel.name)
+    return None if registry is None else registry.bridge.consumer_lag(id_of(record))
+
+
 def is_online(record: Record) -> bool:
     return bool(record.members) if isinstance(record, QueueGroup) else record.is_online
 

@@ -17,6 +17,7 @@ CONSOLE: Final = "/streaming/console"
 SEARCH: Final = "/streaming/console/search"
 DETAILS: Final = "/streaming/console/details"
 TRAFFIC: Final = "/streaming/console/traffic"
+COPIES: Final = "/streaming/console/copies"
 ADDRESS: Final = "/streaming/console/address"
 """The endpoint from which `stan-admin` learns the other addresses of a server that it has reached locally."""
 DIRECTORY: Final = "/streaming/console/directory"
@@ -28,7 +29,7 @@ HEALTH: Final = "/healthz"
 KIND: Final = "kind"
 """The query parameter whose presence routes `/healthz` to this server instead of the embedded NATS server."""
 
-FORWARDED: Final = ("/streaming/channelsz", "/streaming/clientsz", "/streaming/historyz", DETAILS, TRAFFIC)
+FORWARDED: Final = ("/streaming/channelsz", "/streaming/clientsz", "/streaming/historyz", DETAILS, TRAFFIC, COPIES)
 """The endpoints that accept `leader=1`. None may return payloads, which only the node that was asked can permit."""
 
 FALLBACK_HEADER: Final = "Stan-Fallback"

@@ -18,6 +18,7 @@ SCRIPTS: Final = (
     "time.js",
     "place.js",
     "keyboard.js",
+    "scrolling.js",
     "chart.js",
     "table.js",
     "freshness.js",

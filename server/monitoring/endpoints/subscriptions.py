@@ -10,6 +10,7 @@ from typing import Final
 
 from server.monitoring.consumers import (
     active_slot,
+    consumer_lag,
     id_of,
     moved_to,
     no_progress_s,
@@ -159,7 +160,7 @@ class SubscriptionWriter:
         channel = self._channels.get(owner.channel_id)
         fields: Fields = {"lost_count": lost_count(owner, channel, self._dispatchers)}
         if owner.moved is not None:
-            return fields | self._moved_fields(owner)
+            return fields | self._moved_fields(owner, channel)
         if counts := self._given_up.get(id_of(owner)):
             totals = (("dead_letter_count", counts.dead_letters.total), ("dropped_count", counts.dropped.total))
             fields |= {key: total for key, total in totals if total}
@@ -173,10 +174,12 @@ class SubscriptionWriter:
                 fields |= {key: value for key, value in activity.items() if value is not None}
         return fields
 
-    def _moved_fields(self, durable: Entry) -> Fields:
+    def _moved_fields(self, durable: Entry, channel: Channel | None) -> Fields:
         fields: Fields = {"moved_to": moved_to(durable)}
         if self._progress_at_ns is not None:
             fields["state"] = "moved"
+            if self._source and channel and (lag := consumer_lag(self._source, durable, channel)) is not None:
+                fields["consumer_lag"] = lag
         return fields
 
     def _pending_by_slot(self, group: QueueGroup) -> tuple[Mapping[int, int], float]:

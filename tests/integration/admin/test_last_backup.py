@@ -21,7 +21,7 @@ METRIC = "stan_last_backup_timestamp_seconds"
 FIRST_ATTEMPT = "stan_first_backup_attempt_timestamp_seconds"
 
 BOX = "[...totals.children].find((one) => !one.hidden && one.firstChild.innerText === 'Backup age')"
-BACKUP = f"[...({BOX}?.querySelectorAll('dd') ?? [])].map((one) => one.innerText).filter(Boolean)"
+BACKUP = f"[...({BOX}?.querySelectorAll('dd:not(.time)') ?? [])].map((one) => one.innerText).filter(Boolean)"
 """A JavaScript expression for the age and the node that the console shows."""
 
 
@@ -105,7 +105,7 @@ async def test_console_and_status_show_the_newest_backup_of_the_cluster(tmp_path
             time_s = backed_up.metric(METRIC)
             assert row_of(backed_up)["last_backup"] == time_s
             started = f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
-            assert started[11:19] in await page.run(f"{BOX}.title")
+            assert f"{started[:10]} {started[11:19]} UTC" in await page.run(f"{BOX}.innerText")
             assert page.complaints == []
 
             # After a power failure, one node starts alone, and has nobody to learn from.

@@ -254,7 +254,8 @@ async def test_console_truncates_only_long_names_and_escapes_invisible_character
     async with serving(machine.state) as url:
         page = await chromium.open(url, width=width)
         await rows(page, "consumers", 7)
-        assert set(await page.run(TRUNCATED)) == {channel, "\\u202e\\x1b" + "y" * 200}
+        truncated = {channel, "\\u202e\\x1b" + "y" * 200} if width > 360 else set()  # a phone wraps them
+        assert set(await page.run(TRUNCATED)) == truncated
         assert await page.run(OVERFLOWING) == []
         assert "\u202e" not in await page.run("document.documentElement.outerHTML")
         await search(page, "\\u202e")
@@ -340,7 +341,7 @@ async def test_console_lists_the_busiest_channel_first_and_labels_lagging_or_off
         await page.until(ROWS.format("channels"), is_on_top)
         await page.until(ROWS.format("consumers"), lambda found: "busy" in [row[-1] for row in found])
         shown = {(row[0], row[-1]) for row in await page.run(ROWS.format("consumers"))}
-        assert {("d\norders", "offline, behind"), ("idle\naudit", "caught up")} <= shown
+        assert {("d\norders, client gone", "offline, behind"), ("idle\naudit", "caught up")} <= shown
         assert ("d:late\n2 lost in invoices", "offline") in shown
 
 

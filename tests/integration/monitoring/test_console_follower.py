@@ -47,7 +47,7 @@ async def shows_leaders_statistics(page: Page, consumers: int) -> None:
     await page.until("fallback.innerText", "".__eq__)
 
 
-@pytest.mark.spec("O360", "O361", "O1130")
+@pytest.mark.spec("O360", "O361", "O1130", "O1693")
 async def test_followers_console_shows_the_statistics_of_each_leader_in_turn(cluster: ThreeNodes) -> None:
     leader = cluster.wait_leader()
     async with Browser() as chromium:
@@ -76,9 +76,11 @@ async def test_followers_console_shows_the_statistics_of_each_leader_in_turn(clu
             await page.run("location.hash = 'channel=mail&name=d&client=shop&durable=1'")
             await page.until(ROWS.format("pending"), lambda rows: [row[3] for row in rows] == ["1"] * 3)
             await page.run("history.back()")
+            await asyncio.to_thread(successor.kill)
+            await client.nats.close()  # the durables stay online, and nobody can answer a close request
 
-        await asyncio.to_thread(successor.kill)
         await page.until("fallback.innerText", lambda text: text.endswith("no leader is known."))
+        await page.until(ROWS.format("consumers"), lambda rows: [row[-1] for row in rows] == ["unknown"] * 2)
         await page.until(f"{UNACKED} === undefined")
         assert len(await page.run(ROWS.format("channels"))) == 2
         assert (await page.run(FAINT), await page.run(OVERFLOWING), page.complaints) == ([], [], [])

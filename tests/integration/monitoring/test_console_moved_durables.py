@@ -39,7 +39,12 @@ async def admin(*words):
     return done.out
 
 
-@pytest.mark.spec("O1297", "O1298")
+async def check_consumers(server):
+    """Have the server check the consumers now, instead of at its next periodic check."""
+    await asyncio.to_thread(in_process, "jetstream", "progress", "--server", server.url)
+
+
+@pytest.mark.spec("O1297", "O1298", "O1690")
 async def test_moved_durable_is_a_problem_only_because_of_its_consumer(server):
     async with Browser() as chromium, await RawClient.connect(server.url, "shop") as client:
         billing = await client.subscribe("orders", durable_name="billing", auto_ack=False, max_in_flight=1)
@@ -52,10 +57,15 @@ async def test_moved_durable_is_a_problem_only_because_of_its_consumer(server):
 
         # A purge removes messages that the durable has not acknowledged.
         await admin("channels", "purge", "orders", "--to-seq", "2", "--yes", "--server", server.url)
+        job = asyncio.get_running_loop().create_future()
+        client.nats.subscribe("worker", job.set_result)
+        client.nats.publish("$JS.API.CONSUMER.MSG.NEXT.orders.invoices", b"", reply="worker")
+        await client.nats.request((await asyncio.wait_for(job, browser.DEADLINE_S)).reply, b"+ACK")
+        await check_consumers(server)
         page = await chromium.open(server.monitoring_url + PATH)
         (row,) = await rows(page, "consumers", 1)
         name, _, _, _, lag, lost, *_, state = row
-        assert (name, lag, lost, state) == ("billing", "0", "0", "moved")
+        assert (name, lag, lost, state) == ("billing", "2", "0", "moved")
         status = json.loads((await asyncio.to_thread(fetch, f"{server.monitoring_url}/streaming/statusz")).text)
         assert {one["kind"] for one in status["problems"] if "billing" in str(one)} <= {"consumer_idle"}
         assert "billing" not in await admin("pending", "--monitor", server.monitoring_url)
@@ -64,12 +74,15 @@ async def test_moved_durable_is_a_problem_only_because_of_its_consumer(server):
 
         await page.run("consumers.querySelector('tbody a').click()")
         facts = await page.until(FACTS, lambda found: "State" in found)
-        assert (facts["State"], facts["Moved to"], facts["Lag"]) == ("moved", "orders/invoices", "0")
+        assert (facts["State"], facts["Moved to"], facts["Lag"]) == ("moved", "orders/invoices", "2")
+        assert await page.run("backlog.querySelector('.key b').innerText") == "2"
 
         await client.nats.request("$JS.API.CONSUMER.DELETE.orders.invoices", b"")
+        await check_consumers(server)
         await banner(page, ("billing", '"invoices"'))
+        await page.until(FACTS, lambda found: found["Lag"] == "\u2013")
         line = await page.run("problems.querySelector('.command button').click(), `${getSelection()}`")
         await admin(*shlex.split(line)[1:], "--yes")
-        await asyncio.to_thread(in_process, "jetstream", "progress", "--server", server.url)  # which checks at once
+        await check_consumers(server)
         await banner(page, ("billing", "has not advanced"))
         assert page.complaints == []

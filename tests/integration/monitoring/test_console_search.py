@@ -9,6 +9,7 @@ import pytest
 
 from server.monitoring.console.matching import displayed
 from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
 from tests.support.monitoring import browser
 from tests.support.monitoring.browser import Browser, Page
 from tests.support.monitoring.console_page import FAINT, OVERFLOWING, PATH
@@ -162,16 +163,27 @@ async def check_json_escapes(page: Page, client: RawClient) -> None:
     assert note == 'Searched 30 messages (22 to 51) for "zoë", and found none. The search is case-sensitive.'
 
 
-@pytest.mark.spec("O1465", "O1466")
+async def check_recreation(page: Page, client: RawClient, server: ServerProcess) -> None:
+    assert await find(page, "Zoë") == [47]
+    done = await asyncio.to_thread(in_process, "channels", "delete", "orders", "--yes", "--server", server.url)
+    assert done.status == 0, done
+    assert (await client.publish("orders", b"new")).error == ""
+    await page.until(f"[{SHOWN}, {NOTE}, contains.value]", [[1], "", ""].__eq__)
+
+
+@pytest.mark.spec("O1465", "O1466", "O1692")
 @pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed")
 async def test_message_list_stays_current_and_finds_what_it_displays() -> None:
-    with ServerProcess(store="MEMORY", monitoring=True, options=("-console_payloads", "-mm", "30")) as server:
+    options = ("-console_payloads", "-mm", "30", "-allow_data_requests")
+    with ServerProcess(store="MEMORY", monitoring=True, options=options) as server:
         async with await RawClient.connect(server.url, "me") as client, Browser() as chromium:
-            await client.subscribe("orders")
+            subscription = await client.subscribe("orders")
             page = await chromium.open(f"{server.monitoring_url}{PATH}#channel=orders")
             await page.call("Emulation.setTimezoneOverride", timezoneId="America/Los_Angeles")
             await check_copied_text(page, client)
             await check_times(page)
             await check_paging(page, client)
             await check_json_escapes(page, client)
+            await client.unsubscribe(subscription)
+            await check_recreation(page, client, server)
             assert page.complaints == []

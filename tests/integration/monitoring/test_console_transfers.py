@@ -12,14 +12,15 @@ from server.extensions.moves.moves_pb2 import Envelope
 from server.extensions.moves.protocol import MoveEvent
 from server.extensions.moves.service import RunningMove
 from server.protocol.bridge_status import BridgeStatus
+from store.entries.operations import CreateChannel
 from store.machine.state import State
-from tests.integration.monitoring.console_harness import serving
+from tests.integration.monitoring.console_harness import search, serving
 from tests.support.clients import publisher_moves
 from tests.support.clients.jetstream import Application, configure
 from tests.support.clients.raw_client import RawClient
 from tests.support.monitoring import browser
 from tests.support.monitoring.browser import Browser
-from tests.support.monitoring.console_page import OVERFLOWING, PATH, ROWS, banner
+from tests.support.monitoring.console_page import FACTS, OVERFLOWING, PATH, ROWS, banner, rows
 from tests.support.monitoring.source import MonitoringSource
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.raw_nats import RawNats
@@ -27,6 +28,8 @@ from tests.support.servers import cluster_groups
 from tests.support.servers.cluster_groups import CLUSTER_ID
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
+from tests.unit.server.monitoring.page_harness import OVERHEAD, busy
+from tests.unit.store.builders import subscribe
 
 pytestmark = [
     pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed"),
@@ -105,6 +108,41 @@ async def test_tables_show_the_states_that_a_server_passes_through_quickly(chrom
         )
         assert await page.run("copies.querySelectorAll('.alert').length") == 0
         await shows(page, "moves", ["e", "eu", "us", "handing over"], ["e", "us", "ap", "copying"])
+
+
+@pytest.mark.spec("O1691", "O1694")
+async def test_switched_channel_is_found_among_many_mirrors_and_a_reload_keeps_the_place(chromium):
+    def status(channel, direction, **more):
+        fields = {"channel": channel, "stream": channel.upper(), "direction": direction, "trouble": ""}
+        return Mock(bridge_status=BridgeStatus(last_sequence=0, **fields, **more).model_copy)
+
+    machine = busy()
+    machine.apply(CreateChannel(5, "mail", OVERHEAD))
+    for key, client in ((8, "shop"), (9, "billing")):
+        machine.apply(subscribe(key, channel_id=5, client_id=client, durable="sender", inbox=f"in.{key}"))
+    source = MonitoringSource(machine.state)
+    source.links = [status(f"m{number}", "to", lag=1) for number in range(63)]
+    source.links.append(status("mail", "from", lag=0, phase="source"))
+    async with serving(source.known, source=source) as url:
+        page = await chromium.open(url)
+        await page.until("copies.querySelector('nav span').innerText", lambda text: text.endswith(" of 64"))
+        await page.until(
+            ROWS.format("channels"), lambda found: ["mail\nswitched to stream MAIL"] in (r[:1] for r in found)
+        )
+
+        await page.run("scrollTo(0, 1200), window.isPrevious = true")
+        await page.call("Page.reload")
+        await page.until("!window.isPrevious && scrollY === 1200")
+
+        await search(page, "switched")
+        await shows(page, "copies", ["mail", "source (switched)", "MAIL", "0", "0", "running"])
+        await page.run("copies.querySelector('tbody a').click()")
+        await page.until(FACTS, lambda found: found.get("Publishers") == "switched to stream MAIL")
+
+        await page.resize(360)
+        names = {row[0] for row in await rows(page, "consumers", 2)}
+        assert names == {"sender\nmail, client shop", "sender\nmail, client billing"}
+        assert (await page.run(OVERFLOWING), page.complaints) == ([], [])
 
 
 def single_node(nats, folder, group):

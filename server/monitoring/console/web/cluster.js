@@ -123,6 +123,40 @@ class ClusterTables {
     this.copies = new Table(byId("copies"), COPY_COLUMNS, { sort: 5 })
     this.moves = new Table(byId("moves"), MOVE_COLUMNS, { sort: 0 })
     this.oldestReportAt = Infinity
+    this.worstCopies = [] // an event lists only these, with the stopped and lagging ones first
+    this.omittedCopies = 0
+    this.polledCopies = []
+    this.copiesByKey = new Map()
+    this.matches = () => true
+    this.feed = new Feed("mirrors and sources")
+    this.poller = new Poller(this.feed, () => this.pollCopies())
+  }
+
+  // Returns the stream to which a channel's publishers have moved, or "".
+  switchedTo(channel) {
+    const copy = this.copiesByKey.get(`${channel} from`) ?? this.copiesByKey.get(`${channel} to`)
+    return copy?.phase ? copy.stream : ""
+  }
+
+  async pollCopies() {
+    if (!this.omittedCopies) return void (this.polledCopies = [])
+    this.polledCopies = await this.poller.read(fetchFromLeader, "console/copies")
+    this.showCopies()
+  }
+
+  // `matches` receives a row's channel, stream and type.
+  showCopies(matches = this.matches) {
+    this.matches = matches
+    const all = this.copiesByKey = new Map()
+    for (const one of [...this.worstCopies, ...(this.omittedCopies ? this.polledCopies : [])]) {
+      const key = `${one.channel} ${one.direction}`
+      if (!all.has(key)) all.set(key, { ...one, key, rank: all.size })
+    }
+    const found = [...all.values()].filter((one) => matches(one.channel, one.stream, copyType(one)))
+    const omitted = Math.max(this.worstCopies.length + this.omittedCopies - all.size, 0)
+    this.copies.show(found)
+    byId("copies").hidden = !found.length && !omitted
+    showOmitted(byId("copies"), omitted)
   }
 
   show(event) {
@@ -130,14 +164,13 @@ class ClusterTables {
     this.nodes.show(nodes)
     this.oldestReportAt = Date.now() - 1000 * Math.max(...nodes.map((one) => one.reportAgeS))
     if (!hasFindings(event)) return // the last rows remain, and their stamps mark them as old
-    for (const list of ["copies", "moves"]) {
-      const rows = event[list]
-      // A channel's next move can begin before the previous one is over.
-      const keyOf = (one) => [one.channel, one.direction, one.from, one.to].join(" ")
-      // `rank` keeps the server's order, which has the stopped and lagging copies first.
-      this[list].show(rows.map((one, rank) => ({ ...one, rank, key: keyOf(one) })))
-      byId(list).hidden = !rows.length
-      showOmitted(byId(list), event[`${list}_omitted`])
-    }
+    this.worstCopies = event.copies
+    this.omittedCopies = event.copies_omitted
+    this.showCopies()
+
+    // A channel's next move can begin before the previous one is over.
+    this.moves.show(event.moves.map((one) => ({ ...one, key: [one.channel, one.from, one.to].join(" ") })))
+    byId("moves").hidden = !event.moves.length
+    showOmitted(byId("moves"), event.moves_omitted)
   }
 }

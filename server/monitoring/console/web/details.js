@@ -107,6 +107,7 @@ class Details {
     const isFollower = consumer?.member_count && consumer.no_progress_s === null
     const note = isFollower ? "The leader's rates, ages and deliveries are unavailable." : ""
     setText(byId("details-note"), error ?? note)
+    const stream = reply.limits && clusterTables.switchedTo(channel)
     const facts = Object.entries({
       ...(consumer && {
         State: stateName({ state: stateKey(activity), clients: consumer.members }),
@@ -117,6 +118,7 @@ class Details {
         "No ack for": duration(consumer.no_progress_s || null),
         Lag: integer(consumer.lag),
       }),
+      ...(stream && { Publishers: switchNote(stream) }),
       ...(reply.limits && channelFacts(reply)),
     })
     const entry = ([name, value]) => [createElement("dt", "", name), createElement("dd", "", value)]

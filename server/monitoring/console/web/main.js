@@ -37,7 +37,7 @@ const clients = new ClientScan({
   done: () => showClients(),
   shown: () => tables.clients.shown.filter((one) => !one.isClosed).map((one) => one.id),
 })
-const pollers = [channels, clients, traffic, details.watch].map((one) => one.poller)
+const pollers = [channels, clients, traffic, details.watch, clusterTables].map((one) => one.poller)
 const live = new LiveStatus(traffic, { onEventsExpiry: forgetEvents, onLeaderChange: pollNewLeader })
 addStamps()
 
@@ -49,7 +49,8 @@ function addStamps() {
   for (const id of ["throughput", "writes"]) live.stamp(byId(id), [events])
   live.stamp(byId("problems"), [events, reports])
   live.stamp(byId("nodes"), [events, reports], { oldestRow: () => clusterTables.oldestReportAt })
-  for (const id of ["copies", "moves"]) live.stamp(byId(id), [events, findings])
+  live.stamp(byId("copies"), [events, findings, clusterTables.feed])
+  live.stamp(byId("moves"), [events, findings])
   for (const id of ["disk", "growth"]) live.stamp(byId(id), [disk.feed])
   for (const id of ["details", "backlog", "pending", "members"]) live.stamp(byId(id), [details.watch.feed])
 
@@ -96,6 +97,7 @@ function showChannels() {
     for (const one of matching) consumers.push(one)
     if (matching.length || matches(channel.name)) found.push(channel)
   }
+  clusterTables.showCopies(matches)
   tables.channels.show(found)
   tables.consumers.show(consumers)
 }
@@ -103,14 +105,8 @@ function showChannels() {
 // Returns the total lag and lost messages of all consumers, regardless of the search filter.
 function sums() {
   if (!channels.round) return { lag: null, lost: null }
-  const all = { lag: 0, lost: 0 }
-  for (const { consumers } of channels.known.values()) {
-    for (const one of consumers) {
-      all.lag += one.lag
-      all.lost += one.lost
-    }
-  }
-  return all
+  const all = [...channels.known.values()].flatMap((channel) => channel.consumers)
+  return { lag: combinedLag(all, (sum, lag) => sum + lag), lost: all.reduce((sum, one) => sum + one.lost, 0) }
 }
 
 function showClients() {
@@ -121,7 +117,7 @@ function showClients() {
 
 // Another filter makes other lists, which start at their first pages.
 function changeFilter() {
-  const firstPages = Object.values(tables).map((table) => [table.pageParameter, ""])
+  const firstPages = [...Object.values(tables), clusterTables.copies].map((table) => [table.pageParameter, ""])
   place.set({ filter: search.value, ...Object.fromEntries(firstPages) })
   find()
 }
@@ -218,10 +214,12 @@ search.addEventListener("input", changeFilter)
 search.value = place.get("filter")
 announceResults()
 startKeyboard()
+keepScrollPosition()
 const shouldPoll = () => live.isConnected && !document.hidden
 stayConnected()
 channels.poller.run(shouldPoll)
 clients.poller.run(shouldPoll)
 traffic.poller.run(() => shouldPoll() && traffic.isNeeded)
 details.watch.poller.run(() => !document.hidden && details.query.channel)
+clusterTables.poller.run(shouldPoll)
 disk.run(shouldPoll)

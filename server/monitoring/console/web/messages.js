@@ -38,6 +38,7 @@ class MessageBrowser {
     this.channel = channel
     this.count = count
     this.stored = null // the channel's `first` and `last` sequence at the latest poll
+    this.channelId = null // at the latest poll that has found the channel
     this.skips = new Map()
     this.search = null
     this.offset = 0 // the index of the search's first match on the page
@@ -93,11 +94,17 @@ class MessageBrowser {
   }
 
   // Receives each poll of the channel's details, and updates a list that they show to be out of date.
-  setStored({ first_seq: first, last_seq: last, msgs }) {
+  setStored({ id, first_seq: first, last_seq: last, msgs }) {
+    const isRecreated = id && this.channelId && id !== this.channelId
+    this.channelId = id ?? this.channelId
     if (last === undefined) {
       this.hasFailed = true // the channel may have been deleted, and may be recreated with other messages
     } else {
       this.stored = { first: msgs ? first : last + 1, last }
+    }
+    if (isRecreated && this.isOpen) {
+      this.setPage([])
+      this.load(this.search ? {} : this.place)
     }
     if (!this.isOpen || this.isBusy) return
     if (!this.search && this.isOutdated()) this.reload()

@@ -43,9 +43,10 @@ class Overview {
       byId("totals").append(box)
       return { box, value, text, isServing, isFault }
     })
+    this.backupTime = createElement("dd", "note time")
     this.backupNode = createElement("dd", "note")
-    this.backupBox = this.totals.find(({ text }) => text === backupAge).box
-    this.backupBox.append(this.backupNode)
+    const backupBox = this.totals.find(({ text }) => text === backupAge).box
+    backupBox.append(this.backupTime, this.backupNode)
     const milliseconds = (value) => (value == null ? UNKNOWN : value.toFixed(2))
     const traffic = [
       { name: "stored", field: "stored_per_s", text: rate },
@@ -110,9 +111,7 @@ class Overview {
   }
 
   showBackup({ newest_backup: time, newest_backup_node: id }) {
-    const node = id ? `node ${id}` : ""
-    const started = time ? new Date(time * 1000).toUTCString() : ""
-    setText(this.backupNode, node)
-    setTitle(this.backupBox, [started, node].filter(Boolean).join(", "))
+    setText(this.backupTime, time ? utcDateTime(time * 1000).replace(/\.\d+/, "") : "")
+    setText(this.backupNode, id ? `node ${id}` : "")
   }
 }

@@ -3,7 +3,7 @@
 const SEVERITIES = { error: "Error", warning: "Warning", unknown: "Unknown" }
 const CONSUMER_KINDS = [
   "lost", "dead_letters", "dropped", "stuck", "unresponsive", "late_acks", "near_limit", "held_back",
-  "consumer_missing", "consumer_skips", "consumer_differs", "consumer_lost", "consumer_cut_off",
+  "consumer_missing", "consumer_skips", "consumer_differs", "consumer_lost", "consumer_cut_off", "consumer_idle",
 ]
 const LONG_WORD = /(\S{40})\S{12,}(\S{8})/gu
 

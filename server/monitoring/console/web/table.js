@@ -6,6 +6,7 @@ class Table {
   // Each column has a `title`, a `kind`, and the functions `text` and `sortKey` of an item. The kind is `name`, which
   // is truncated if it does not fit, `phrase`, which wraps between words, `number` or `state`.
   // Narrow screens hide the columns with `isWideOnly`, and show a column's `below` text as a second line instead.
+  // A column's `note` is a second line on every screen.
   // Each item has a unique `key`. `onSelect` receives the name that the user clicks in a column with `isSelectable`.
   // A column with `view` links to the view that this function returns for the item.
   // A column with `link` links to the URL that this function returns, unless that is empty.
@@ -123,7 +124,7 @@ class Table {
       const select = () => this.onSelect(column.text(row.item))
       const tag = column.link || column.view ? "a" : "span"
       const value = column.isSelectable ? createButton("", select) : createElement(tag)
-      const below = column.below && createElement("small", "narrow")
+      const below = (column.below || column.note) && createElement("small", column.note ? "remark" : "narrow")
       cell.append(createElement("div", "truncated", value, below ?? ""))
       return { cell, value, below }
     })
@@ -142,8 +143,9 @@ class Table {
       if (href) value.href = href
       else if (column.link) value.removeAttribute("href")
       if (below) {
-        setText(below, column.below(item))
-        setTitle(below, column.below(item))
+        const line = (column.below ?? column.note)(item)
+        setText(below, line)
+        setTitle(below, line)
       }
       if (column.isAlert) cell.classList.toggle("alert", column.isAlert(item))
     })
