@@ -222,11 +222,8 @@ class UnappliedChanges:
         return None if is_being_removed else durable
 
     def may_change_mark(self, durable: Subscription | QueueGroup) -> bool:
-        """Return whether an unapplied operation resumes the durable, or sets or clears its `MoveMark`."""
-        if isinstance(durable, QueueGroup):
-            key = (durable.channel_id, durable.durable_name, durable.name)
-            return durable.group_id in self._marking or key in self._by_key
-        return durable.subscription_id in self._marking or _key(durable) in self._by_key
+        """Return whether an unapplied operation sets or clears the durable's `MoveMark`."""
+        return (durable.group_id if isinstance(durable, QueueGroup) else durable.subscription_id) in self._marking
 
     def is_offline(self, key: GroupKey) -> bool:
         """Return whether the durable queue group exists without members.

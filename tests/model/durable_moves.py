@@ -35,7 +35,7 @@ class Flaw(Enum):
     RELEASES_COPIED_JOBS = "a work queue releases a job as soon as the stream has it"
     RELEASES_LOST_JOBS = "a work queue releases a job for which the stream has only a placeholder"
     RESET_CLEARS_MARK = "a reset clears the mark without the check of --back"
-    RESUME_IS_SILENT = "a resume clears the mark, and does not report what the channel has removed"
+    RESUME_CLEARS_MARK = "a client can resume a moved durable, which clears its mark"
     RECIPIENT_DROPS_MARK = "a channel moves to a cluster group that does not know marks"
 
 
@@ -268,6 +268,9 @@ class World:
                 self.durable.mark = None
 
         self.proposals.append(apply)
+        yield
+        if self.durable.mark is None and not force:
+            self.consumer = None
 
     def finished_by_consumer(self, mark: MoveMark) -> int:
         """Return a channel sequence up to which the consumer has passed every message, or 0."""
@@ -315,9 +318,10 @@ class World:
             self.stream.entries.append(Copy(message, self.clock))
 
     def resume(self) -> None:
+        if (self.durable.mark or self.is_being_marked) and self.flaw is not Flaw.RESUME_CLEARS_MARK:
+            return
+
         def apply() -> None:
-            if self.durable.mark and self.flaw is not Flaw.RESUME_IS_SILENT:
-                self.excuse(self.removed_unacked())  # they are counted and logged as the durable's losses
             self.durable = replace(self.durable, is_online=True, uses=self.durable.uses + 1, mark=None)
 
         self.proposals.append(apply)

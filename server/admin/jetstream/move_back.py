@@ -47,17 +47,19 @@ class MoveBack:
         return cls(durable, options, await data.request(request, owner=options.owner))
 
     async def run(self, data: DataLink, owner: str | None) -> ConsumerPosition:
-        """Clear the durable's mark, unless its channel has left `owner`."""
+        """Clear the durable's mark and delete its consumer as previewed, unless its channel has left `owner`."""
         durable, options = self.durable, self.options
         request = MoveDurableBack(
             channel=options.channel, id=durable.id, offline_since_ns=durable.offline_since_ns, force=options.force
         )
+        if self.position.deletes:  # a leader of release 0.16.0 never says so, and would refuse these fields
+            request = request.model_copy(update={"delete": True, "consumer": options.consumer})
         result = await data.request(request, owner=owner)
         if result.was_moved:
             return result
         # Without a mark, the server knows the consumer only from the preview: --consumer may have named it, or a
         # retry after a leader change has found the mark cleared already.
-        return self.position.model_copy(update={"next": result.next})
+        return self.position.model_copy(update={"next": result.next, "deletes": result.deletes, "kept": result.kept})
 
 
 def move_back(
@@ -69,7 +71,7 @@ def move_back(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Clear the mark of the durable that `names` identifies. Neither its position nor its consumer is changed."""
+    """Clear the mark of the durable that `names` identifies. Its position is not changed."""
     channel = options.channel
 
     async def preview(data: DataLink) -> MoveBack:
@@ -85,7 +87,7 @@ def move_back(
 
     result = run_linked(address, lambda data: rollback.run(data, owner))
     document = durable.document("refused", "moved_stream", "moved_consumer") | result.document("marks")
-    unmarked = "" if result.was_moved else "is not marked as moved, so nothing was changed. It "
+    unmarked = "" if result.was_moved else "is not marked as moved. It "
     show_result(document, f"durable {quote(durable.durable)} {unmarked}{describe_position(result)}", as_json=as_json)
     _print_reset_hint(address, channel, durable, result)
 
@@ -93,10 +95,10 @@ def move_back(
 def _effect(durable: DurableInfo, channel: str, position: ConsumerPosition) -> str:
     name = full_name(durable, channel)
     if not position.was_moved:
-        return f"Moving back changes nothing, because {name} is not marked as moved. It {describe_position(position)}"
+        return f"The {name} is not marked as moved. It {describe_position(position)}"
     return (
-        f"Moving back from consumer {quote(position.consumer)} of stream {quote(position.stream)} leaves that consumer"
-        f" unchanged, and {name} {describe_position(position)}"
+        f"After moving back from consumer {quote(position.consumer)} of stream {quote(position.stream)}, {name}"
+        f" {describe_position(position)}"
     )
 
 
@@ -117,6 +119,11 @@ def describe_position(position: ConsumerPosition) -> str:
             f". The channel has removed {counted(position.may_lose, 'earlier message')} that the consumer is not known"
             " to have acknowledged, and that may therefore be lost"
         )
+    consumer = f"Consumer {quote(position.consumer)}" if position.consumer else "Any consumer that its move has left"
+    if position.deletes:
+        text += f". {consumer} is deleted"
+    elif position.kept:
+        text += f". {consumer} is kept, because {position.kept}"
     return text
 
 

@@ -40,6 +40,7 @@ class MoveDurableOptions:
     channel: str
     consumer: str | None
     deliver_subject: str | None
+    deliver_group: str | None
     max_ack_pending: int | None
     accept_loss: bool
     adopt: bool
@@ -47,9 +48,20 @@ class MoveDurableOptions:
     owner: str | None
     """The cluster group that had the channel before its durables were looked up, if any."""
 
-    def for_channel(self, channel: str, owner: str | None) -> MoveDurableOptions:
-        subject = self.deliver_subject and self.deliver_subject.replace(CHANNEL_PLACEHOLDER, channel)
-        return dataclasses.replace(self, channel=channel, owner=owner, deliver_subject=subject)
+    def for_durable(self, durable: DurableInfo) -> MoveDurableOptions:
+        """Return these options with their placeholders filled in. The server fills in the consumer's final name."""
+
+        def filled(template: str | None) -> str | None:
+            return template and template.replace(CHANNEL_PLACEHOLDER, self.channel)
+
+        default = "-".join(filter(None, (durable.durable, durable.group))).replace(".", "-")
+        name = self.consumer and self.consumer.replace(CHANNEL_PLACEHOLDER, self.channel.replace(".", "-"))
+        return dataclasses.replace(
+            self,
+            consumer=name and name.replace("{consumer}", default),
+            deliver_subject=filled(self.deliver_subject),
+            deliver_group=filled(self.deliver_group),
+        )
 
 
 @dataclass(slots=True)
@@ -76,17 +88,6 @@ class Move:
         self.plan = plan
         return plan
 
-    async def take_name(self, data: DataLink, taken: set[tuple[str, str]], *, dry_run: bool) -> None:
-        """Add the planned stream and consumer to `taken`. If they are in it, first plan again with a unique name.
-
-        The server does not know the names that the other moves of the command will take. Raises ServerError.
-        """
-        plan = self.planned
-        if (plan.stream, plan.consumer) in taken:
-            self.options = dataclasses.replace(self.options, consumer=plan.unique_name)
-            plan = await self.prepare(data, dry_run=dry_run)
-        taken.add((plan.stream, plan.consumer))
-
     async def run(self, data: DataLink, owner: str | None) -> ConsumerInfo:
         """Move the durable, however long that takes, unless its channel has left `owner`. Raises ServerError."""
         request = MoveDurable(**self._fields(), poll=True, progress=True)
@@ -94,7 +95,7 @@ class Move:
         return result
 
     def _fields(self) -> dict[str, Any]:
-        fields = asdict(self.options) | {"id": self.durable.id}
+        fields = asdict(self.options.for_durable(self.durable)) | {"id": self.durable.id}
         del fields["owner"]
         return fields
 
@@ -145,7 +146,7 @@ def _effect(move: Move, plan: ConsumerPlan) -> str:
     return (
         f"Moving {subject} {_action(move.options, plan)} {'push' if plan.deliver_subject else 'pull'} consumer"
         f" {quote(plan.consumer)} of stream {quote(plan.stream)} at message {plan.next}{_destination(plan)} ({listed}),"
-        f" and {marking}{_given_up(plan)}"
+        f" and {marking}{_adopted(plan)}{_given_up(plan)}"
     )
 
 
@@ -165,7 +166,20 @@ def describe_consumer(result: ConsumerInfo, plan: ConsumerPlan) -> str:
         text += " (it already existed, and was not changed)"
     if result.recreated:
         text += " (it was missing and has been recreated, so it repeats what it had processed)"
-    return text + _given_up(result)
+    return text + _adopted(result) + _given_up(result)
+
+
+def _adopted(result: ConsumerInfo) -> str:
+    if not (result.repeats or result.skips):
+        return ""
+    return f". Adopting it {describe_adoption(result.repeats, result.skips)}"
+
+
+def describe_adoption(repeats: int, skips: int) -> str:
+    return (
+        f"repeats at most {counted(repeats, 'message')} that the old application has passed, and skips at most"
+        f" {skips:,} that it has not acknowledged"
+    )
 
 
 def _given_up(result: ConsumerInfo) -> str:

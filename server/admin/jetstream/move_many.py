@@ -1,7 +1,9 @@
 """Moves the durables of all matching channels to JetStream, or back (`move-durable` with a pattern or --all, O1361)."""
 
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Final
 
 from server.admin.access.connection import ClusterAddress
@@ -10,11 +12,19 @@ from server.admin.channels.matching import ChannelDirectory, Match
 from server.admin.consumers.durables import durable_pages, wait_for_earlier_removals
 from server.admin.jetstream.batches import REFUSED, SKIPPED, ItemBatch, Outcome, Subject
 from server.admin.jetstream.move_back import RESET_CONDITION, MoveBack, MoveBackOptions, describe_position
-from server.admin.jetstream.move_forward import Move, MoveDurableOptions, describe_consumer, usage_note
+from server.admin.jetstream.move_forward import (
+    Move,
+    MoveDurableOptions,
+    describe_adoption,
+    describe_consumer,
+    usage_note,
+)
 from server.admin.terminal.output import confirm, counted
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, ConsumerPosition, DurableInfo, ReadDurables
+from server.protocol.error_codes import RefusedError
+from server.protocol.namesakes import Namesake, same_name_error
 
 CONCURRENT_MOVES_MAX: Final = 8
 """Maximum number of moves in flight. A leader queues them, and finishes its queue even if the command is stopped."""
@@ -46,6 +56,10 @@ class _Found:
         holder = f"queue group {durable.group}" if durable.group else f"client {durable.client}"
         fields = {"channel": self.channel} | durable.document("refused", "moved_stream", "moved_consumer")
         return Subject(f"{self.channel} {durable.durable} ({holder})", fields)
+
+    def namesake(self) -> Namesake:
+        durable = self.durable
+        return Namesake(self.channel, durable.durable, durable.client, durable.group, durable.offline_since_ns or 0)
 
     async def require_unchanged(self, data: DataLink) -> None:
         """Raise ServerError unless the ID still belongs to this durable, however long a prompt has waited (O1176)."""
@@ -132,18 +146,12 @@ def move_many(
     """Move every selected durable that is offline. Exit with status 1 if any is, or would be, left out."""
     batch = ItemBatch(as_json=as_json, dry_run=dry_run)
     planned = run_linked(address, lambda data: _plan_moves(data, batch, selection, options, dry_run=dry_run))
-    plans = [move.planned for _, move in planned]
-    for plan in plans:
-        for note in plan.notes:  # the operator reads them before the prompt
+    for _, move in planned:
+        for note in move.planned.notes:  # the operator reads them before the prompt
             batch.note(note)
 
-    effect = f"This moves {_count([found for found, _ in planned])} to JetStream consumers"
-    if adopted := sum(plan.existed and not plan.was_moved for plan in plans):
-        effect += f", keeps the position of {counted(adopted, 'existing consumer')}"
-    if given_up := sum(plan.given_up for plan in plans):
-        effect += f", and gives up at most {counted(given_up, 'message')} that they may never receive"
     if planned:
-        confirm(f"{effect}. Continue?", yes=yes or dry_run)
+        confirm(f"{_effect(planned, options)}. Continue?", yes=yes or dry_run)
 
     async def change(data: DataLink, move: Move) -> Outcome:
         return _outcome(move.planned, await move.run(data, move.options.owner), ("moved", "already moved"))
@@ -156,28 +164,52 @@ def move_many(
     batch.finish()
 
 
+def _effect(planned: Sequence[tuple[_Found, Move]], options: MoveDurableOptions) -> str:
+    plans = [move.planned for _, move in planned]
+    effect = f"This moves {_count([found for found, _ in planned])} to JetStream consumers"
+    if adopted := sum(plan.existed and not plan.was_moved for plan in plans):
+        effect += f", keeps the position of {counted(adopted, 'existing consumer')}"
+    if options.replace:
+        effect += ", replaces any consumers that have their names"
+    if any(plan.repeats or plan.skips for plan in plans):
+        effect += f", {describe_adoption(sum(plan.repeats for plan in plans), sum(plan.skips for plan in plans))}"
+    if given_up := sum(plan.given_up for plan in plans):
+        effect += f", and gives up at most {counted(given_up, 'message')} that they may never receive"
+    return effect
+
+
 async def _plan_moves(
     data: DataLink, batch: ItemBatch, selection: Selection, options: MoveDurableOptions, *, dry_run: bool
 ) -> list[tuple[_Found, Move]]:
-    """Plan the moves so that no two consumers get the same name, and they can therefore run in any order."""
+    """Plan the moves so that no two consumers get the same name or deliver subject."""
 
     async def prepare(found: _Found) -> tuple[_Found, Move] | Outcome:
         if found.durable.refused:
             return Outcome(REFUSED, found.durable.refused, is_failure=True)
-        move = Move(found.durable, options.for_channel(found.channel, found.owner))
+        replaces = options.replace and not found.durable.moved_consumer  # so that the command can be repeated
+        move = Move(found.durable, replace(options, channel=found.channel, owner=found.owner, replace=replaces))
         await move.prepare(data, dry_run=dry_run)
         return found, move
 
-    # Sources can fill several channels from one stream, so the names must be unique across channels.
-    taken: set[tuple[str, str]] = set()
-
-    async def take_name(entry: tuple[_Found, Move]) -> tuple[_Found, Move]:
-        await entry[1].take_name(data, taken, dry_run=dry_run)
-        return entry
-
     selected = await _select(data, batch, selection, dry_run=dry_run)
     planned = await batch.run(selected, _Found.subject, prepare, CONCURRENT_MOVES_MAX)
-    return await batch.run(planned, lambda entry: entry[0].subject(), take_name, limit=1)
+
+    # Sources can fill several channels from one stream, so the names must be unique across channels.
+    namesakes = defaultdict[tuple[str, str], list[Namesake]](list)
+    for found, move in planned:
+        namesakes[move.planned.stream, move.planned.consumer].append(found.namesake())
+    subjects = Counter(move.planned.deliver_subject for _, move in planned)
+
+    async def check(entry: tuple[_Found, Move]) -> tuple[_Found, Move] | Outcome:
+        plan = entry[1].planned
+        if len(rivals := namesakes[plan.stream, plan.consumer]) > 1:
+            return Outcome(REFUSED, same_name_error(plan.consumer, rivals), is_failure=True)
+        if plan.deliver_subject and subjects[plan.deliver_subject] > 1 and not plan.existed:
+            shared = f"several consumers would deliver to {quote(plan.deliver_subject)}"
+            return Outcome(REFUSED, f"{shared}: put {{channel}} and {{consumer}} in --deliver-subject", is_failure=True)
+        return entry
+
+    return await batch.run(planned, lambda entry: entry[0].subject(), check)
 
 
 def _outcome(plan: ConsumerPlan, result: ConsumerInfo, words: tuple[str, str]) -> Outcome:
@@ -185,7 +217,8 @@ def _outcome(plan: ConsumerPlan, result: ConsumerInfo, words: tuple[str, str]) -
     is_unchanged = plan.was_moved and result.existed and not plan.recreated
     fields = result.document("unique_name", "compared", "marks") | {"notes": plan.notes}
     notes = (*plan.notes, usage_note(result, plan))
-    return Outcome(words[1] if is_unchanged else words[0], describe_consumer(result, plan), fields, notes)
+    word = words[1] if is_unchanged else words[0]
+    return Outcome(word, describe_consumer(result, plan), fields, notes, is_quiet=is_unchanged and not result.given_up)
 
 
 # ---- back
@@ -199,10 +232,13 @@ def move_many_back(
 
     async def plan_all(data: DataLink) -> list[tuple[_Found, MoveBack]]:
         async def prepare(found: _Found) -> tuple[_Found, MoveBack] | Outcome:
-            if not found.durable.moved_consumer:
-                return Outcome(SKIPPED, "it is not marked as moved")
             options = MoveBackOptions(found.channel, None, force, found.owner)
-            return found, await MoveBack.prepare(data, found.durable, options)
+            if found.durable.moved_consumer:
+                return found, await MoveBack.prepare(data, found.durable, options)
+            with suppress(RefusedError):  # an earlier run may have cleared the mark, and left the consumer
+                if (rollback := await MoveBack.prepare(data, found.durable, options)).position.deletes:
+                    return found, rollback
+            return Outcome(SKIPPED, "it is not marked as moved")
 
         return await batch.run(await _select(data, batch, selection, dry_run=dry_run), _Found.subject, prepare)
 
@@ -214,7 +250,8 @@ def move_many_back(
         for found, rollback in planned:
             batch.report(found.subject(), _back_outcome("would move back", rollback.position))
     elif planned:
-        effect = f"This moves back {_count([found for found, _ in planned])}, and leaves their consumers unchanged"
+        deleted = counted(sum(rollback.position.deletes for _, rollback in planned), "consumer")
+        effect = f"This moves back {_count([found for found, _ in planned])}, and deletes {deleted}"
         effect += ". The durables receive again what the consumers have processed"
         if may_lose := sum(rollback.position.may_lose for _, rollback in planned):
             effect += f", and {counted(may_lose, 'message')} may be lost"

@@ -1,4 +1,4 @@
-"""Logs the subscriptions that start and end (O217), and warns when a client resumes a moved durable.
+"""Logs the subscriptions that start and end (O217).
 
 The debug lines cost no work unless debug logging is enabled.
 """
@@ -7,12 +7,9 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
-from server.broker.recent_counts import lost_while_offline
-from server.broker.removal_notes import quoted_name
 from server.broker.requests.start_position import start_text
-from server.broker.retention.holds import full_name
 from server.protocol.stan_pb2 import SubscriptionRequest
-from store.entries.operations import MoveMark, Subscribe
+from store.entries.operations import Subscribe
 from store.machine.state import State, Subscription, group_key
 
 logger = logging.getLogger(__name__)
@@ -63,22 +60,6 @@ def started(
             subscription.subscription_id,
             name,
         )
-
-
-def resumed_moved(state: State, subscription: Subscription, mark: MoveMark) -> None:
-    """Warn that `subscription` has resumed a durable that had `mark`, and of what the channel has removed (O1281)."""
-    channel = state.channels_by_id[subscription.channel_id]
-    durable = state.groups.get(subscription.group_id) or subscription
-    removed = lost_while_offline(durable, channel.first_seq) - durable.lost
-    loss = ""
-    if removed:
-        loss = f" The channel has removed {removed} of its messages: keep the consumer until it has processed them."
-    logger.warning(
-        'Client %s has resumed the moved durable %s of channel "%s", which repeats what consumer %s of stream %s has'
-        " processed.%s",
-        quoted_name(subscription.client_id), quoted_name(full_name(durable)), channel.name,
-        quoted_name(mark.consumer), quoted_name(mark.stream), loss,
-    )  # fmt: skip
 
 
 def ended(state: State, subscriptions: Sequence[Subscription | Subscribe], *, is_unsubscribe: bool) -> None:

@@ -31,9 +31,9 @@ from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
 from server.protocol.tokens import new_token
 from store.entries.message import timestamp_ns
-from store.entries.operations import CloseSubscription, MoveMark, Progress, Subscribe, Unsubscribe
+from store.entries.operations import CloseSubscription, Progress, Subscribe, Unsubscribe
 from store.errors import CorruptionError, NotLoadedError
-from store.machine.state import DurableKey, Refusal, Result, State, group_key
+from store.machine.state import DurableKey, QueueGroup, Refusal, Result, State, group_key
 
 logger = logging.getLogger(__name__)
 
@@ -187,10 +187,12 @@ class Subscriptions:
         """Create or resume a subscription, if its durable name and the channel's limit allow it."""
         durable = None
         is_resumed = False
+        key = (channel.channel_id, request.durableName, request.qGroup)
         if request.qGroup:
             if ":" in request.durableName:
                 raise RequestError(responses.INVALID_DURABLE_NAME, field="durableName", value=request.durableName)
-            is_resumed = self.unapplied.is_offline((channel.channel_id, request.durableName, request.qGroup))
+            self._refuse_moved(self.state.groups_by_key.get(key))
+            is_resumed = self.unapplied.is_offline(key)
         elif request.durableName:
             durable = self._offline_durable((request.clientID, channel.channel_id, request.durableName))
             if durable is None and self._resume_unsubscribed(request, message, channel, received_ns):
@@ -204,7 +206,6 @@ class Subscriptions:
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
 
         # A resumed durable, or a member of an existing queue group, ignores the requested start position.
-        key = (channel.channel_id, request.durableName, request.qGroup)
         is_joining = self.unapplied.will_exist(key)
         is_new = durable is None and not is_joining
         last_sent = self._visible_start(request, channel, received_ns) if is_new else 0
@@ -217,16 +218,17 @@ class Subscriptions:
             )
 
         operation = self._operation(request, channel, subscription_id, last_sent, maybe_sent_to)
-        moved = self._mark_cleared_by(operation)
-        self._register(request, message, channel, operation, is_resumed=durable is not None, moved=moved)
+        self._register(request, message, channel, operation, is_resumed=durable is not None)
 
-    def _mark_cleared_by(self, operation: Subscribe) -> MoveMark | None:
-        """Return the mark of the moved durable that `operation` is the first to resume, or None."""
-        state = self.state
-        durable = state.groups_by_key.get(group_key(operation)) or state.subscriptions.get(operation.subscription_id)
-        if durable is None or durable.moved is None or self.unapplied.may_change_mark(durable):
-            return None
-        return durable.moved
+    def _refuse_moved(self, durable: AnySubscription | QueueGroup | None) -> None:
+        """Refuse to resume a durable that has moved to JetStream, or whose mark is proposed (O1660).
+
+        Only the leader can refuse this: applying a Subscribe clears the mark, as it must for stored log entries.
+        """
+        if durable is None or isinstance(durable, Subscribe):
+            return
+        if durable.moved is not None or self.unapplied.may_change_mark(durable):
+            raise RequestError(responses.DURABLE_HAS_MOVED, field="durableName", value=durable.durable_name)
 
     def _resume_unsubscribed(
         self, request: SubscriptionRequest, message: Message, channel: LiveChannel, received_ns: int
@@ -239,6 +241,7 @@ class Subscriptions:
         former = self.work_queues.unsubscribed(channel, request.durableName)
         if former is None:
             return False
+        self._refuse_moved(former)
         if isinstance(former, Subscribe) or former.is_online or self.unapplied.is_ending(former):
             # The copy needs the durable's final acks. They precede this empty operation in the log, so retry after it.
             retry = self._postpone(message, received_ns)
@@ -252,7 +255,7 @@ class Subscriptions:
         )
         last_sent = start if is_returning else former.floor
         operation = self._operation(request, channel, subscription_id, last_sent, sent_to)
-        self._register(request, message, channel, operation, is_resumed=True, moved=former.moved)
+        self._register(request, message, channel, operation, is_resumed=True)
         if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:
             return True  # it was refused at once
 
@@ -286,6 +289,7 @@ class Subscriptions:
         durable = self.unapplied.durable(key)
         if durable is None:
             return None
+        self._refuse_moved(durable)
         is_online = isinstance(durable, Subscribe) or durable.is_online
         if is_online and not self.unapplied.is_ending(durable):
             if not self.replace_durable:
@@ -326,12 +330,8 @@ class Subscriptions:
         operation: Subscribe,
         *,
         is_resumed: bool,
-        moved: MoveMark | None,
     ) -> None:
-        """Propose a Subscribe operation. Once it is applied, reply to the client and start the delivery.
-
-        `moved` is the mark of the moved durable that it resumes, if any.
-        """
+        """Propose a Subscribe operation. Once it is applied, reply to the client and start the delivery."""
         self.unapplied.register(operation)
 
         def applied(result: Result) -> None:
@@ -349,8 +349,6 @@ class Subscriptions:
             subscription_log.started(
                 self.state, record, channel.name, request, is_resumed=is_resumed, now_ns=self.wall_ns()
             )
-            if moved is not None:
-                subscription_log.resumed_moved(self.state, record, moved)
             if not self.unapplied.is_ending(operation) and self.channels.get(channel.name) is not None:
                 self.delivery.start(record, channel)
                 self.skipped_jobs.report(operation)

@@ -1,7 +1,7 @@
 """Compares the stored messages that a durable has not acknowledged with their copies in the stream (O1287)."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -36,6 +36,10 @@ class Differences:
     missing: int = 0
     first: int = 0
     last: int = 0
+    first_copy: int = 0
+    """The channel sequence of the first message that was found, or 0."""
+    start: int = 0
+    """The backlog's first stream sequence if other subjects lie between its messages, and otherwise 0."""
 
 
 class BacklogComparison:
@@ -53,15 +57,20 @@ class BacklogComparison:
         """The first channel sequence that has not been compared."""
         self._result = Differences(total=max(last + 1 - position.first, 0))
 
-    async def run(self, jetstream: JetStream, report: Report, *, time_max_ns: int = 0) -> Differences:
+    def read(self, jetstream: JetStream) -> AsyncGenerator[list[StreamMessage]]:
+        """Return the stream's messages from the place at which the counterpart's offset puts the backlog."""
+        return read_batches(jetstream, self._counterpart.stream, max(self._next + self._counterpart.offset, 1))
+
+    async def run(
+        self, batches: AsyncGenerator[list[StreamMessage]], report: Report, *, time_max_ns: int = 0
+    ) -> Differences:
         """Compare the backlog, for at most `time_max_ns` unless that is 0. Raises ServerError or CorruptionError."""
-        counterpart, result, clock = self._counterpart, self._result, self._port.shell.monotonic_ns
+        result, clock = self._result, self._port.shell.monotonic_ns
         end_ns = clock() + time_max_ns
-        self._pass_missing(counterpart.start - 1)  # earlier messages have another offset, which is not recorded
         if self._next > self._last:
             return result
 
-        async with aclosing(read_batches(jetstream, counterpart.stream, self._next + counterpart.offset)) as batches:
+        async with aclosing(batches):
             async for messages in batches:
                 await self._compare(messages)
                 if self._next > self._last:
@@ -89,7 +98,9 @@ class BacklogComparison:
                     await asyncio.sleep(0)
                     first, stored = await read_loaded(self._port.shell, partial(self._read, seq))
                 is_removed = seq < first
-                if not is_removed and not counterpart.is_copy(message, seq, stored[seq - first]):
+                if not is_removed and counterpart.is_copy(message, seq, stored[seq - first]):
+                    self._result.first_copy = self._result.first_copy or seq
+                elif not is_removed:
                     self._pass_missing(seq)
             self._next = seq + 1
 

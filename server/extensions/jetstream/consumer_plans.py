@@ -62,9 +62,13 @@ class DurableIdentity:
         return cls(*values) if metadata_of(consumer, STATE) else None
 
     def consumer_names(self) -> tuple[str, ...]:
-        """Return the names for the durable's consumer, in order of preference. The last is unique to the durable."""
+        """Return the names that the durable's consumer may have. The last is unique to the durable."""
         name = "-".join(filter(None, (self.durable, self.queue_group)))
         return names.candidates(name, self.client, self.queue_group)
+
+    def default_name(self) -> str:
+        """Return the name that a new consumer gets. NATS 2.10 ignores the acks of one that has `%` in its name."""
+        return next(name for name in self.consumer_names() if "%" not in name)
 
 
 def metadata_of(consumer: dict[str, Any], key: str) -> str:
@@ -73,7 +77,31 @@ def metadata_of(consumer: dict[str, Any], key: str) -> str:
 
 def next_of(consumer: dict[str, Any]) -> int:
     """Return the stream sequence at which an existing consumer resumes."""
-    return int(max(consumer["config"].get("opt_start_seq", 1), consumer["ack_floor"]["stream_seq"] + 1))
+    # A replicated consumer has the ack floor 0 until its first ack, wherever it starts.
+    start = consumer["delivered"]["stream_seq"] + 1 if consumer["delivered"].get("consumer_seq") == 0 else 1
+    return int(max(start, consumer["config"].get("opt_start_seq", 1), consumer["ack_floor"]["stream_seq"] + 1))
+
+
+def adoption_counts(consumer: dict[str, Any], position: DurablePosition, stream_first: int) -> tuple[int, int]:
+    """Return upper bounds on the messages that a consumer repeats, and skips, for a durable at `position`."""
+    earliest = latest = max(next_of(consumer), stream_first)
+    if not consumer["ack_floor"]["stream_seq"]:  # only its pending messages show where it has started
+        latest = max(latest, consumer["delivered"]["stream_seq"] + 1 - consumer["num_ack_pending"])
+    end = max(position.last_acked + 1, earliest)
+    return end - earliest - position.starting_at(earliest).unacked_before(end), position.unacked_before(latest)
+
+
+def is_unused(consumer: dict[str, Any], filters: Collection[str]) -> bool:
+    """Return whether a consumer has one of `filters`, in which "" is none, has delivered nothing, and has no client."""
+    is_attached = consumer.get("push_bound") or consumer.get("num_waiting")
+    has_filter = consumer["config"].get("filter_subject", "") in filters and "filter_subjects" not in consumer["config"]
+    return has_filter and not (is_attached or consumer["delivered"]["consumer_seq"])
+
+
+def is_continued(consumer: dict[str, Any], durable: Subscription | QueueGroup) -> bool:
+    """Return whether a durable has processed all that it has passed since `consumer` was created for it."""
+    durable_id = durable.group_id if isinstance(durable, QueueGroup) else durable.subscription_id
+    return not durable.lost and metadata_of(consumer, DURABLE_ID) == str(durable_id)
 
 
 def is_finished(consumer: dict[str, Any]) -> bool:
@@ -120,7 +148,7 @@ def choose(
     """Choose the consumer for an unmarked durable, given the stream's consumers and the names `taken` by marks.
 
     `wanted` is the name that the operator gave, and `on_conflict` what to do with an existing consumer that is not
-    known to be at `position`. Raises ServerError if only the operator can tell which consumer to use.
+    known to be at `position`. The default is to replace it, which the caller must check. Raises ServerError.
     """
     own = [name for name, info in existing.items() if DurableIdentity.read(info) == origin and name not in taken]
     leftovers = [name for name in own if not is_finished(existing[name])]
@@ -129,45 +157,32 @@ def choose(
         if metadata_of(existing[name], POSITION) == position.fingerprint():
             return ConsumerChoice(name, on_conflict or "adopt", leftovers)
 
-    candidates = origin.consumer_names() if wanted is None else (wanted,)
-    for name in (*finished, *candidates):
-        if name in taken:
-            continue
-        if name not in existing or name in leftovers:
-            if wanted is not None or "%" not in name:  # NATS 2.10 ignores the acks of such a consumer
-                return ConsumerChoice(name, "create", leftovers)
-        elif wanted is not None or DurableIdentity.read(existing[name]) in (None, origin):
-            return ConsumerChoice(name, _resolve_conflict(name, existing[name], origin, on_conflict), leftovers)
-    raise ServerError(f"consumer {quote(candidates[-1])} belongs to another durable: pass --consumer with a new name")
+    name = finished[0] if finished else wanted or origin.default_name()
+    if name in taken:
+        raise ServerError(f"consumer {quote(name)} belongs to another durable: pass --consumer with a new name")
+    if name not in existing or name in leftovers:
+        return ConsumerChoice(name, "create", leftovers)
 
-
-def _resolve_conflict(name: str, consumer: dict[str, Any], origin: DurableIdentity, action: Action | None) -> Action:
-    """Return the operator's `action` for an existing consumer, or raise the ServerError that names the options."""
-    if action != "replace" and not is_finished(consumer):
+    if on_conflict != "replace" and not is_finished(existing[name]):
         raise ServerError(
-            f"consumer {quote(name)} was left unfinished by an interrupted move, and has delivered nothing: stop its"
-            f" application, and pass --replace"
+            f"consumer {quote(name)} was left unfinished by an interrupted move: stop its application, and pass"
+            " --replace"
         )
-    if action is not None:
-        return action
-
-    is_foreign = DurableIdentity.read(consumer) not in (None, origin)
-    if is_foreign:
+    if on_conflict is None and DurableIdentity.read(existing[name]) not in (None, origin):
         raise ServerError(
             f"consumer {quote(name)} exists, but was created for another durable: pass --consumer with a new name,"
-            f" --adopt to continue from the consumer's position, or --replace to delete it"
+            " or --replace to delete it"
         )
-    raise ServerError(
-        f"consumer {quote(name)} exists, but does not match the durable's position: pass --adopt to continue from the"
-        " consumer's position. That is recommended if an earlier move created it, because it may have messages that"
-        " the channel has removed. Otherwise pass --replace to continue from the durable's position, or --consumer"
-        f" with a new name"
-    )
+    return ConsumerChoice(name, on_conflict or "replace", leftovers)
 
 
-def finished_metadata(origin: DurableIdentity, durable_id: int, position: DurablePosition) -> dict[str, str]:
+def finished_metadata(origin: DurableIdentity, durable_id: int, position: DurablePosition | None) -> dict[str, str]:
     identity = {f"stan_{key}": value for key, value in asdict(origin).items()}
-    return identity | {DURABLE_ID: str(durable_id), POSITION: position.fingerprint(), STATE: FINISHED}
+    return identity | {
+        DURABLE_ID: str(durable_id),
+        POSITION: position.fingerprint() if position else "",
+        STATE: FINISHED,
+    }
 
 
 def start_settings(name: str, position: DurablePosition) -> Config:
@@ -217,7 +232,7 @@ def delivery_settings(
     return settings, notes
 
 
-def push_settings(origin: DurableIdentity, name: str, template: str) -> dict[str, str]:
+def push_settings(origin: DurableIdentity, name: str, template: str, group: str | None = None) -> dict[str, str]:
     """Return the settings that make consumer `name` push to the subject that `template` gives. Raises ServerError."""
     subject = template.replace(CONSUMER_PLACEHOLDER, name)
     if not is_inbox(subject) or subject.startswith(("$", "_STAN.")):
@@ -225,6 +240,10 @@ def push_settings(origin: DurableIdentity, name: str, template: str) -> dict[str
             f"deliver subject cannot be {quote(subject)}, allowed: a subject without whitespace, wildcards or empty"
             " tokens that does not begin with $ or _STAN."
         )
+    if group is not None:
+        if not is_inbox(queue := group.replace(CONSUMER_PLACEHOLDER, name)):
+            raise ServerError(f"deliver group cannot be {quote(queue)}, allowed: a name without spaces or wildcards")
+        return {"deliver_subject": subject, "deliver_group": queue}
     if not origin.queue_group:
         return {"deliver_subject": subject}
     queue = origin.queue_group if is_inbox(origin.queue_group) else names.candidates(origin.queue_group)[-1]

@@ -42,6 +42,9 @@ logger = logging.getLogger(__name__)
 
 BATCH_MAX: Final = 500
 
+SINGLE_READS_MAX: Final = 16
+"""The most consumers that are read one by one to avoid a listing."""
+
 RESET_VERSION: Final = (2, 15)
 """The first NATS version on which consumers are reset. NATS 2.14 has the request too, but is not tested with it."""
 
@@ -82,6 +85,24 @@ async def list_consumers(jetstream: JetStream, stream: str, *, required: Contain
             return consumers
 
 
+async def list_other_consumers(jetstream: JetStream, stream: str, known: set[str]) -> Consumers:
+    """Return the stream's consumers except those in `known`, without reading many of those. Raises JetStreamError."""
+    if len(known) > SINGLE_READS_MAX:
+        names: set[str] = set()
+        offset, total = 0, 1
+        while offset < total:
+            page = await jetstream.request(f"CONSUMER.NAMES.{stream}", offset=offset)
+            names.update(page["consumers"] or ())
+            offset, total = offset + page["limit"], page["total"]
+        if len(others := names - known) <= SINGLE_READS_MAX:
+            return {name: info for name in sorted(others) if (info := await read_consumer(jetstream, stream, name))}
+    return {name: info for name, info in (await list_consumers(jetstream, stream)).items() if name not in known}
+
+
+async def read_consumer(jetstream: JetStream, stream: str, name: str) -> Info | None:
+    return await if_found(jetstream.request(f"CONSUMER.INFO.{stream}.{name}"), CONSUMER_NOT_FOUND)
+
+
 async def create_consumer(jetstream: JetStream, stream: str, config: Config, position: DurablePosition) -> None:
     """Create a consumer with `config` that delivers what is unacknowledged at `position`. Raises JetStreamError.
 
@@ -96,14 +117,14 @@ async def create_consumer(jetstream: JetStream, stream: str, config: Config, pos
         raise JetStreamError(text, error.code) from error
 
 
-def can_reset(stream_config: Info, config: Config, position: DurablePosition) -> bool:
+def can_reset(stream_config: Info, position: DurablePosition) -> bool:
     """Return whether `create_declarable` is safe for a consumer.
 
-    A declaration during the copying of acks would release acknowledged messages. A push consumer would deliver before
-    it is finished. Under another retention policy, a reset can remove messages from the stream.
+    A declaration during the copying of acks would release acknowledged messages. Under another retention policy, a
+    reset can remove messages from the stream.
     """
     is_supported = nats_version(stream_config) >= RESET_VERSION and stream_config["retention"] == "limits"
-    return is_supported and not position.acked and "deliver_subject" not in config
+    return is_supported and not position.acked
 
 
 async def create_declarable(jetstream: JetStream, stream: str, config: Config) -> bool:
@@ -115,7 +136,9 @@ async def create_declarable(jetstream: JetStream, stream: str, config: Config) -
     name, state = config["durable_name"], f"preparing {new_token()}"
     final: Config = config | {"deliver_policy": "all"}
     first = final.pop("opt_start_seq")
-    paused = final | _REFUSE_PULLS | {"metadata": final["metadata"] | {STATE: state}, "pause_until": PAUSED_UNTIL}
+    paused = final | {"metadata": final["metadata"] | {STATE: state}, "pause_until": PAUSED_UNTIL}
+    if "deliver_subject" not in config:
+        paused |= _REFUSE_PULLS
 
     async def request(verb: str, **fields: object) -> Any:
         return await jetstream.request(f"CONSUMER.{verb}.{stream}.{name}", **fields)

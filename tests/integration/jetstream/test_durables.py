@@ -133,7 +133,7 @@ async def test_unacked_messages_survive_the_move(scene: Scene) -> None:
 
 @pytest.mark.spec("O740", "O1288")
 async def test_durable_that_has_advanced_since_its_move_needs_a_decision(scene: Scene) -> None:
-    """A resume clears the mark. The next move adopts the consumer only if the durable's position is unchanged."""
+    """A forced rollback keeps the consumer. The next move adopts it only if the durable's position is unchanged."""
     await scene.publish(5)
     await scene.use("d", 5, (1, 3))
     key = (await scene.moved("d", "--dry-run"))["id"]
@@ -141,13 +141,16 @@ async def test_durable_that_has_advanced_since_its_move_needs_a_decision(scene: 
     assert first["result"]["consumer"] == second["result"]["consumer"] == "d"
     assert await scene.drain("d") == [2, 4, 5]
     assert "its max_ack_pending is not 7" in await scene.refusal("d", "--max-ack-pending", "7")
+    await scene.moved("d", "--back", "--force")
     await scene.use("d", 3, ())
     assert (await scene.moved("d"))["existed"]
 
+    await scene.moved("d", "--back", "--force")
     await scene.use("d", 3, (2,))
     assert "does not match the durable's position" in await scene.refusal("d")
     assert (await scene.moved("d", "--adopt"))["existed"]
     assert await scene.drain("d") == []
+    await scene.moved("d", "--back", "--force")
     await scene.use("d", 2, (4,))
     assert await scene.moved("d", "--replace") == {"consumer": "d", "stream": scene.stream, "next": 5}
     assert await scene.drain("d") == [5]
@@ -165,15 +168,13 @@ async def test_name_in_a_mark_stays_taken_while_its_consumer_is_missing(scene: S
 
 @pytest.mark.spec("O741", "O744")
 async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
-    """`move-durable --all` gives durables with similar or unusual names distinct JetStream consumers.
+    """`move-durable --all` gives durables with unusual names distinct JetStream consumers.
 
     It reports an error for a durable that is online, or whose name an unrelated consumer already has.
     """
     await scene.publish(3)
     durables = [
         ("a.b", "one"),
-        ("a.b", "two"),
-        ("a-b", "one"),
         ("a b/<c>\r\n", "one"),
         ("9%", "one"),
         ("é" * 127, "one"),
@@ -182,7 +183,10 @@ async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
     for durable, client_id in durables:
         await scene.use(durable, 3, (2,), client_id)
     foreign = await scene.api(
-        "CONSUMER.CREATE", "released", stream_name=scene.stream, config={"durable_name": "released"}
+        "CONSUMER.CREATE",
+        "released",
+        stream_name=scene.stream,
+        config={"durable_name": "released", "filter_subject": "*.*"},
     )
     async with await RawClient.connect(scene.url, "busy") as client:
         await client.subscribe(scene.channel, durable_name="online")
@@ -200,7 +204,7 @@ async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
         assert await scene.drain(name) == [1, 3]
     assert (await scene.api("CONSUMER.INFO", "released"))["created"] == foreign["created"]
     await scene.api("CONSUMER.DELETE", "released")
-    assert (await scene.move("--all", "--yes")).out.endswith("6 already moved, 2 moved\n")
+    assert (await scene.move("--all", "--yes")).out.endswith("4 already moved, 2 moved\n")
 
 
 @pytest.mark.spec("O742", "O1287")
@@ -313,8 +317,7 @@ async def test_consumer_behind_a_source_skips_nothing_where_sequences_are_uncert
 
     await fill("shared", "shared", "other", "other", "shared", "other", "shared")
     await scene.use("d", 4, (1, 4))
-    assert "are not exactly" in await scene.refusal("d")
-    await scene.moved("d", "--accept-loss")
+    assert "acknowledged out of order" in (await scene.move("d", "--yes")).err
     assert await scene.drain("d") == [2, 5, 7]
 
     await scene.api("STREAM.DELETE")
@@ -490,13 +493,11 @@ async def test_application_may_declare_its_consumer(scene: Scene, acked: int) ->
 
 
 @pytest.mark.spec("O747")
-@pytest.mark.parametrize("reason", ["acks", "push"])
-async def test_move_says_when_the_application_must_bind(scene: Scene, reason: str) -> None:
+async def test_move_says_when_the_application_must_bind(scene: Scene) -> None:
     await scene.publish(4)
-    await scene.use("d", 4, (1, 3) if reason == "acks" else (1,))
-    words = ("--deliver-subject", "bound.{consumer}") if reason == "push" else ()
+    await scene.use("d", 4, (1, 3))
     for option in ("--dry-run", "--yes"):
-        assert "must bind" in (await scene.move("--all", option, *words)).err
+        assert "must bind" in (await scene.move("--all", option)).err
     with pytest.raises(JetStreamError, match="deliver policy"):
         await declare(scene)
 

@@ -81,24 +81,32 @@ def test_one_command_moves_the_durables_of_all_groups_and_back(app: Application)
     assert done.err.count("bind to it by name") == 1
     assert "no durable on" in app.admin("jetstream", "move-durable", "jobs.*", "missing", "--yes").err
 
-    planned = json.loads(app.admin("jetstream", "move-durable", "jobs.*", "--all", "--dry-run", "--json").out)
+    for words in ("", "--consumer same"):
+        done = app.admin("jetstream", "move-durable", "jobs.eu", "--all", *words.split(), "--yes")
+        assert (done.status, done.out.count("would get the same consumer name")) == (1, 2), done
+    push = "move-durable jobs.* work --client two --consumer {channel}_{consumer} --deliver-group q --yes"
+    assert results(app, f"{push} --deliver-subject shared", 1) == ["jobs.eu refused", "jobs.us refused"]
+    assert results(app, f"{push} --deliver-subject push.{{channel}}") == ["jobs.eu moved", "jobs.us moved"]
+    config = app.api("CONSUMER.INFO.jobs-eu.jobs-eu_work")["config"]
+    assert [config[f"deliver_{key}"] for key in ("subject", "group", "policy")] == ["push.jobs.eu", "q", "all"]
+
     with Terminal("jetstream", "move-durable", "jobs.*", "--server", app.url, columns=500) as terminal:
         terminal.wait_for(r"This moves 6 durables of 2 channels .*Continue\?")
         terminal.press("y\n")
         assert terminal.wait_end() == 1
-    assert terminal.text.endswith("4 moved, 2 already moved, 1 refused\r\n")
-    assert terminal.text.count("Continue?") == 1
-    for stream in ("jobs-eu", "jobs-us"):
-        names = sorted(one["consumer"] for one in planned if one.get("stream") == stream)
-        assert sorted(set(app.api(f"CONSUMER.NAMES.{stream}")["consumers"]) & set(names)) == names
+    assert terminal.text.endswith("4 already moved, 2 moved, 1 refused\r\n")
+    assert (terminal.text.count("Continue?"), terminal.text.count("already moved")) == (1, 1)
 
     back = "move-durable jobs.* work --client two --back --yes"
     assert results(app, back) == ["jobs.eu moved back", "jobs.us moved back"]
-    assert results(app, "move-durable jobs.us --all --back --yes") == [
+    assert results(app, "move-durable jobs.us --all --back --force --yes") == [
         "jobs.us moved back",
         "jobs.us moved back",
         "jobs.us skipped",
     ]
+    assert {"audit", "work"} <= set(app.api("CONSUMER.NAMES.jobs-us")["consumers"])
+    assert results(app, "move-durable jobs.us --all --back --yes").count("jobs.us moved back") == 2
+    assert not {"audit", "work", "jobs-us_work"} & set(app.api("CONSUMER.NAMES.jobs-us")["consumers"] or ())
 
 
 @pytest.mark.spec("O1362")
@@ -170,11 +178,14 @@ def test_one_command_moves_the_publishers_of_all_groups_and_back(app: Applicatio
 
 
 @pytest.mark.spec("O1361")
-def test_pattern_adopts_the_consumers_that_a_rollback_has_left(app: Application) -> None:
+def test_pattern_repositions_the_consumers_that_an_application_has_declared(app: Application) -> None:
     fill(app, ["mail.eu", "mail.us"], [("one", "work")])
     for stream in ("mail-eu", "mail-us"):
         app.settled(stream.replace("-", "."), 2)
-        config = {"durable_name": "work", "ack_policy": "explicit"}
+        config = {"durable_name": "work", "ack_policy": "explicit", "deliver_policy": "new"}
+        config |= {"deliver_subject": f"to.{stream}"}
         app.api(f"CONSUMER.CREATE.{stream}.work", stream_name=stream, config=config)
-    assert results(app, "move-durable mail.* --yes", 1) == ["mail.eu refused", "mail.us refused"]
-    assert results(app, "move-durable mail.* --adopt --yes") == ["mail.eu moved", "mail.us moved"]
+    assert results(app, "move-durable mail.* --yes") == ["mail.eu moved", "mail.us moved"]
+    consumer = app.api("CONSUMER.INFO.mail-eu.work")
+    assert (consumer["num_pending"], consumer["config"]["deliver_subject"]) == (2, "to.mail-eu")
+    assert results(app, "move-durable mail.* --replace --yes") == ["mail.eu already moved", "mail.us already moved"]

@@ -188,18 +188,16 @@ async def test_backlog_that_the_stream_lacks_is_refused_but_does_not_prevent_the
 
 
 @pytest.mark.spec("O748")
-async def test_durable_behind_a_shared_stream_moves_once_it_has_caught_up(url):
+async def test_durable_behind_a_shared_stream_moves_with_its_backlog(url):
     async with scene_of(url, "shared") as scene:
         for subject in ("shared", "shared.other", "shared"):
             await publish_to_stream(scene, 1, subject)
         await scene.use("d", 2, ())
-        assert "The source has skipped some" in await scene.refusal("d")
-        await scene.use("d", 2, (1, 2))
         await scene.moved("d")
         for subject in ("shared.other", "shared"):
             await publish_to_stream(scene, 1, subject)
-        await scene.wait_pending("d", 1)
-        assert await scene.drain("d") == [5]
+        await scene.wait_pending("d", 3)
+        assert await scene.drain("d") == [1, 3, 5]
 
 
 # ---- the way back from a mirror's stream
@@ -216,6 +214,7 @@ async def test_durable_keeps_its_position_and_the_suggested_reset_shortens_the_r
     done = await scene.move("d", "--back", "--yes")
     assert "resumes at message 3: this repeats 3 messages" in done.out, done
     assert "never reset" in done.err
+    assert ('Consumer "d" is deleted' in done.out, await scene.consumers()) == (True, [])
     assert "is not marked as moved" in (await scene.move("d", "--back", "--dry-run")).out
     assert "is not marked as moved" in (await scene.move("d", "--back", "--yes")).out
     assert (await scene.moved("d", "--back"))["next"] == 3
@@ -255,6 +254,7 @@ async def test_declared_consumer_is_found_by_the_mark(scene):
     await pull(scene, 3)
     back = await scene.moved("d", "--back")
     assert (back["consumer"], back["next"], back["reset_to"]) == ("d", 3, 6)
+    assert await scene.consumers() == []
 
 
 @pytest.mark.spec("O749", "O1295")
@@ -281,15 +281,6 @@ async def test_force_returns_without_the_consumer_and_says_what_may_be_lost(scen
     assert await resumes_at(scene) == 6
 
 
-@pytest.mark.spec("O749")
-async def test_online_durable_is_refused(scene):
-    async with await RawClient.connect(scene.url, "app") as client:
-        await client.subscribe(scene.channel, durable_name="d", auto_ack=False)
-        assert "is online" in await scene.refusal("d", "--back")
-        await client.close()
-    assert await resumes_at(scene) == 3
-
-
 # ---- moving again, and the other commands
 
 
@@ -300,9 +291,11 @@ async def test_output_says_what_happens_to_the_consumer(scene):
     assert "recreates the missing pull consumer" in (await scene.move("d", "--dry-run")).out
     assert "has been recreated" in (await scene.move("d", "--yes")).out
 
-    await scene.use("d", 8, (3,))  # the resume clears the mark
-    assert "--adopt" in await scene.refusal("d")
-    assert "uses the existing" in (await scene.move("d", "--adopt", "--dry-run")).out
+    await pull(scene, 1, verdict=b"")
+    await scene.moved("d", "--back", "--force")
+    await scene.use("d", 8, (3,))
+    assert "--replace" in await scene.refusal("d")
+    assert "repeats at most 1 message" in (await scene.move("d", "--adopt", "--dry-run")).out
     assert "pass --yes" in (await scene.move("d", "--replace")).err
     await scene.api("STREAM.MSG.DELETE", seq=5)
     assert "--accept-loss" in await scene.refusal("d", "--replace", "--dry-run")
@@ -311,12 +304,13 @@ async def test_output_says_what_happens_to_the_consumer(scene):
 
 
 @pytest.mark.spec("O749", "O1288")
-async def test_accidental_resume_loses_nothing_that_only_the_consumer_has(url):
+async def test_forced_return_loses_nothing_that_only_the_consumer_has(url):
     async with scene_of(url, "test.accident") as scene:
         await scene.publish(6)
         await scene.use("d", 6, (1,), queue_group="g")
         await scene.moved("d:g")
         await scene.purge(4)
+        await scene.moved("d:g", "--back", "--force")
         await scene.use("d", 2, (5, 6), queue_group="g")
         assert "is not marked as moved" in await scene.refusal("d:g", "--back")
         assert "--accept-loss" in await scene.refusal("d:g", "--replace")

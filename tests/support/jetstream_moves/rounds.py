@@ -195,7 +195,7 @@ class _Round:
             elif "--replace" in words and "has already moved" in error:
                 words.remove("--replace")
             elif (is_work_queue or has_mirror_resumed) and REPLACE_SKIPS in error:
-                words[words.index("--replace")] = "--adopt"
+                words[:] = [*(word for word in words if word != "--replace"), "--adopt"]
             elif is_work_queue and move.is_back and JOBS_RELEASED in error:
                 if not is_paused:
                     await self._stop(PUBLISHERS, self._sides[PUBLISHERS])

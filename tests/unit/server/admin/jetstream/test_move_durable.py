@@ -17,7 +17,7 @@ from tests.support.commands.admin_process import in_process
         ("d --back --adopt --accept-loss", "--back cannot be combined with --accept-loss or --adopt"),
         ("d --force", "--force needs --back"),
         ("d --adopt --replace", "mutually exclusive"),
-        ("--all --replace", "--all cannot be combined with --replace"),
+        ("d --deliver-group q", "--deliver-group needs --deliver-subject"),
     ],
 )
 def test_contradictory_options_are_refused(monkeypatch, words, error):
@@ -30,11 +30,9 @@ def test_contradictory_options_are_refused(monkeypatch, words, error):
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        ("d --consumer c", "a pattern cannot be combined with --consumer"),
-        ("d --replace", "a pattern cannot be combined with --replace"),
+        ("d --back --consumer c", "omit --consumer"),
         ("--client me", "--client and --group need DURABLE"),
         ("d --client me --group g", "mutually exclusive"),
-        ("--deliver-subject push.{consumer}", "allowed: a subject with {consumer} and {channel} in it"),
     ],
 )
 def test_options_for_one_durable_are_refused_with_a_pattern(monkeypatch, words, error):

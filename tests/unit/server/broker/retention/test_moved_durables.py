@@ -113,13 +113,12 @@ def test_full_queue_displaces_only_what_the_consumer_has_finished(scene_with, ma
 
 
 @pytest.mark.spec("O1282")
-@pytest.mark.parametrize("change", ["rollback", "resume"])
-def test_durable_holds_its_jobs_as_soon_as_its_return_is_proposed(scene_with, change):
+def test_durable_holds_its_jobs_as_soon_as_its_return_is_proposed(scene_with):
     with scene_with(remove_acked=True) as scene:
         scene.mark()
         scene.client.publish("foo", 5)
         scene.leader.log.is_applying_at_once = False
-        {"rollback": lambda: scene.unmark(1), "resume": scene.resume}[change]()
+        scene.unmark(1)
         scene.stream.safe = 5
         scene.leader.loop.move(1.5)
         apply_all(scene.leader)
@@ -135,19 +134,33 @@ def test_follower_does_not_know_which_jobs_are_held(scene_with):
 
 
 @pytest.mark.spec("O1281", "O1283")
-@pytest.mark.parametrize(("way_back", "lost"), [("checked", 0), ("forced", 3), ("resumed", 3)])
-def test_removed_messages_count_as_lost_only_after_an_unchecked_return(scene_with, caplog, way_back, lost):
+@pytest.mark.parametrize(("way_back", "lost"), [("checked", 0), ("forced", 3)])
+def test_removed_messages_count_as_lost_only_after_an_unchecked_return(scene_with, way_back, lost):
     with scene_with(max_msgs=2) as scene:
         scene.mark()
         scene.client.publish("foo", 5)
-        if way_back != "resumed":
-            scene.unmark(4 if way_back == "checked" else None)
+        scene.unmark(4 if way_back == "checked" else None)
         scene.resume()
         scene.leader.loop.move(1)
         assert (scene.leader.seqs("new"), scene.durable.lost, scene.durable.moved) == ([4, 5], lost, None)
-        warnings = [line for line in caplog.messages if "has resumed the moved durable" in line]
-        assert len(warnings) == (way_back == "resumed")
-        assert all('consumer "worker"' in line and "has removed 3 of its messages" in line for line in warnings)
+
+
+@pytest.mark.spec("O1660")
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_subscription_is_refused_from_the_proposal_of_the_mark_until_the_rollback(scene_with, caplog, is_applied):
+    with scene_with(remove_acked=True) as scene:
+        scene.client.publish("foo", 2)
+        scene.leader.log.is_applying_at_once = is_applied
+        scene.mark()
+        scene.resume("refused")
+        apply_all(scene.leader)
+        assert (scene.leader.seqs("refused"), scene.durable.moved) == ([], MARK)
+        assert "move-durable --back" in caplog.text
+
+        scene.leader.log.is_applying_at_once = True
+        scene.unmark(1)
+        scene.resume()
+        assert scene.leader.seqs("new") == [1, 2]
 
 
 @pytest.mark.spec("O1283")
@@ -197,3 +210,16 @@ def test_random_moves_and_rollbacks_remove_no_job_that_nobody_has(scene_with, se
         for action in random.choices(actions, weights=(3, 2, 1, 2, 2, 6), k=150):
             action()
         assert scene.channel.first_seq > 1
+
+
+@pytest.mark.spec("O1660")
+def test_other_client_cannot_take_over_a_moved_durable_that_was_unsubscribed(caplog):
+    with leading(limits=StoreLimits(remove_acked=True), hb_interval_ns=10**15) as leader:
+        scene = Scene(leader, "")
+        scene.client.publish("foo", 2)
+        scene.resume()
+        scene.client.end("unsub", "foo", "new")
+        scene.mark()
+        leader.feed(leader.client("other").subscribe_bytes("foo", "refused", **scene.options))
+        assert (leader.seqs("refused"), scene.durable.moved) == ([], MARK)
+        assert "move-durable --back" in caplog.text

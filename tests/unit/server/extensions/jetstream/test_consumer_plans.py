@@ -1,5 +1,6 @@
 """The choice of a durable's consumer, its position and its settings."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -14,6 +15,7 @@ from server.extensions.jetstream.consumer_plans import (
     PAUSED_UNTIL,
     STATE,
     DurableIdentity,
+    adoption_counts,
     choose,
     delivery_settings,
     finished_metadata,
@@ -57,22 +59,21 @@ UNFINISHED = made(state="preparing")
         ({"main": UNFINISHED}, None, choice("main", leftovers=("main",))),
         ({"main": made(position=DurablePosition(1), state="preparing")}, None, choice("main", leftovers=("main",))),
         ({"mine": UNFINISHED}, None, choice("main", leftovers=("mine",))),
-        ({"main": OTHER}, None, choice(UNIQUE)),
-        ({"main": OTHER | {STATE: "preparing"}}, None, choice(UNIQUE)),
-        ({"main": made(replace(ME, cluster="other"))}, None, choice(UNIQUE)),
-        ({"main": made(replace(ME, channel="other"))}, None, choice(UNIQUE)),
+        ({"main": OTHER}, None, "created for another durable"),
+        ({"main": OTHER | {STATE: "preparing"}}, None, "was left unfinished"),
+        ({"main": made(replace(ME, cluster="other"))}, None, "created for another durable"),
+        ({"main": made(replace(ME, channel="other"))}, None, "created for another durable"),
         ({UNIQUE: made()}, None, choice(UNIQUE, is_finished=True)),
         ({"main": {}, "mine": made()}, None, choice("mine", is_finished=True)),
         ({"main": made(position=DurablePosition(1)), "mine": made()}, None, choice("mine", is_finished=True)),
         ({"main": made(position=DurablePosition(1))}, "mine", choice("mine")),
         ({"main": {}}, "mine", choice("mine")),
-        ({"main": {}}, None, '"main" exists, but does not match .* --adopt .* --replace'),
-        ({"mine": {"_nats.level": "1"}}, "mine", '"mine" exists, but does not match'),
+        ({"main": {}}, None, ("main", "replace", [])),
+        ({"mine": {"_nats.level": "1"}}, "mine", ("mine", "replace", [])),
         ({"mine": OTHER}, "mine", '"mine" exists, but was created for another durable'),
-        ({"main": OTHER, UNIQUE: OTHER}, None, "belongs to another durable"),
-        ({"main": made(position=DurablePosition(2))}, None, "does not match"),
-        ({"main": made(position=DurablePosition(2, ((4, 4),)))}, "main", "does not match"),
-        ({"mine": made(position=DurablePosition(2))}, None, '"mine" exists, but does not match'),
+        ({"main": made(position=DurablePosition(2))}, None, ("main", "replace", [])),
+        ({"main": made(position=DurablePosition(2, ((4, 4),)))}, "main", ("main", "replace", [])),
+        ({"mine": made(position=DurablePosition(2))}, None, ("mine", "replace", [])),
     ],
 )
 def test_consumer_name_is_chosen_or_refused_according_to_the_existing_consumers(existing, wanted, expected):
@@ -89,9 +90,8 @@ def test_consumer_name_is_chosen_or_refused_according_to_the_existing_consumers(
 def test_operator_decides_about_an_existing_consumer_unless_a_mark_names_it(action, metadata):
     assert chosen({"main": metadata}, on_conflict=action) == ("main", action, [])
     for existing in ({"main": metadata}, {}):
-        assert chosen(existing, taken={"main"}, on_conflict=action) == choice(UNIQUE)
         with pytest.raises(ServerError, match="belongs to another durable"):
-            chosen(existing, "main", taken={"main"}, on_conflict=action)
+            chosen(existing, taken={"main"}, on_conflict=action)
 
 
 @pytest.mark.spec("O1288")
@@ -104,21 +104,20 @@ def test_unfinished_consumer_is_never_adopted(config):
 
 
 @pytest.mark.spec("O741")
-def test_durables_with_similar_names_get_different_consumers():
-    owners = [
-        ("me", "a.b", ""),
-        ("me", "a-b", ""),
-        ("you", "a.b", ""),
-        ("", "a", "b"),
-        ("", "a-b", "c"),
-        ("", "a", "b-c"),
-    ]
-    existing: dict[str, dict[str, str]] = {}
-    for owner in owners:
-        origin = DurableIdentity("cluster", "orders", *owner)
-        existing[chosen(existing, origin=origin).name] = made(origin)
-    assert len(existing) == len(owners)
-    assert {"a-b", "a-b-c"} < set(existing)
+@pytest.mark.parametrize(("durable", "group", "name"), [("a.b", "c", "a-b-c"), ("a%b", "", "a-b-[0-9a-f]{10}")])
+def test_default_name_has_a_digest_only_if_jetstream_cannot_use_the_plain_one(durable, group, name):
+    assert re.fullmatch(name, replace(ME, durable=durable, queue_group=group).default_name())
+
+
+@pytest.mark.spec("O1662")
+@pytest.mark.parametrize(
+    ("floor", "deliveries", "delivered", "pending", "counts"),
+    [(0, 0, 0, 0, (2, 0)), (2, 2, 2, 0, (1, 1)), (5, 5, 5, 0, (0, 3)), (0, 0, 10, 0, (0, 8)), (0, 2, 12, 2, (2, 8))],
+)
+def test_adoption_counts_allow_for_a_replicated_consumer_without_acks(floor, deliveries, delivered, pending, counts):
+    consumer = {"config": {}, "ack_floor": {"stream_seq": floor}, "num_ack_pending": pending}
+    consumer["delivered"] = {"consumer_seq": deliveries, "stream_seq": delivered}
+    assert adoption_counts(consumer, HERE, 1) == counts
 
 
 def group(last=0, pending=(), **fields):

@@ -38,6 +38,7 @@ class Bridge:
 
     stream = "foo"
     link = None
+    refuses_deletion = False
     watch: MovedConsumers
 
     def __init__(self) -> None:
@@ -66,12 +67,17 @@ class Bridge:
             raise JetStreamError("JetStream is down")
         name = verb.rpartition(".")[2]
         if verb.startswith("CONSUMER.CREATE."):
+            if fields["action"] == "update":
+                self.consumers[name]["config"] = fields["config"]
+                return self.consumers[name]
             await asyncio.sleep(CREATION_S)
             floor = {"stream_seq": 0}
             self.consumers[name] = {"name": name, "config": fields["config"], "ack_floor": floor, "num_ack_pending": 0}
             self.consumers[name] |= {"created": "1970-01-01T00:00:02Z", "delivered": floor | {"consumer_seq": 0}}
             self.consumers[name]["num_pending"] = 0
         elif verb.startswith("CONSUMER.DELETE."):
+            if self.refuses_deletion:
+                raise JetStreamError("no quorum")
             del self.consumers[name]
         elif verb.startswith("CONSUMER.INFO."):
             if name not in self.consumers:
@@ -215,7 +221,8 @@ def test_durable_that_comes_online_is_not_marked(leader: Leader, bridge: Any, st
         ({101, 102, 103}, 1, "lacks 2 messages that the durable has not acknowledged, the first of which is", 2, 104),
         ({103}, 1, "lacks message 3, which", 1, 102),
         ({105}, 1, "lacks message 5, which", 1, 102),
-        (set(), 3, "lacks message 2, which", 1, 103),
+        ({102}, 3, "resumed at message 3, and directly before that, stream", 1, 103),
+        ({103}, 5, "lacks message 3, which", 1, 102),
     ],
 )
 def test_missing_messages_fail_the_move_unless_they_are_given_up(
@@ -275,9 +282,10 @@ def test_failed_adoption_or_replacement_leaves_the_existing_consumer(leader: Lea
 
 
 def resume_after_removal(leader: Leader) -> None:
-    """Let an old subscriber clear the mark after the channel has removed messages 2 and 3, which nobody processed."""
+    """Return by force after the channel has removed messages 2 and 3, which nobody has processed."""
     move(leader)
     purge(leader, 4)
+    ask(leader, BACK, **DURABLE, force=True)
     client = leader.client()
     client.subscribe("foo", "in", durable="d")
     client.close()
@@ -466,7 +474,93 @@ def test_fields_that_the_previous_release_always_sends_are_ignored(leader: Leade
     assert move(leader, keep=True, accept_drops=True)["result"] == MOVED
 
 
+@pytest.mark.spec("O1287")
+def test_backlog_from_before_the_mirror_resumed_is_looked_for(leader: Leader, bridge: Any) -> None:
+    bridge.start = 4
+    assert move(leader)["result"] == MOVED
+
+
+def finish_jobs_after_rollback(leader: Leader) -> None:
+    """Leave the consumer, as release 0.16.0 does. The old subscriber finishes 2 and 3, which the channel removes."""
+    move(leader)
+    ask(leader, BACK, **DURABLE)
+    client = leader.client()
+    subscription = client.subscribe("foo", "in", durable="d")
+    for seq in (2, 3):
+        client.ack(subscription, seq)
+    client.close()
+    purge(leader, 4)
+
+
+@pytest.mark.spec("O1288")
+@pytest.mark.parametrize("use", [{}, {"num_waiting": 1}, {"delivered": {"consumer_seq": 1, "stream_seq": 102}}])
+def test_jobs_that_the_durable_has_finished_are_no_loss(leader: Leader, bridge: Any, use: dict[str, object]) -> None:
+    finish_jobs_after_rollback(leader)
+    bridge.consumers["d"] |= use
+    assert ask(leader, PLAN, **DURABLE, adopt=True)["repeats"] == 2
+    if use:
+        error = move(leader, accept_loss=True)["error"]
+        assert ("--replace" in error, "--adopt" in error) == (True, False)
+    assert move(leader, replace=bool(use))["result"] == MOVED | {"next": 104}
+
+
+@pytest.mark.spec("O1288")
+def test_accepted_loss_alone_replaces_no_consumer(leader: Leader) -> None:
+    resume_after_removal(leader)
+    assert "--replace --accept-loss" in move(leader, accept_loss=True)["error"]
+
+
+@pytest.mark.spec("O741")
+def test_durables_that_would_share_a_name_are_refused(leader: Leader) -> None:
+    leader.client("current").subscribe("foo", "other", durable="d")
+    error = move(leader)["error"]
+    assert all(text in error for text in ('client "current" on "foo" (online)', "(offline since ", "durables rm"))
+    assert move(leader, consumer="old")["result"] == MOVED | {"consumer": "old"}
+
+
 # ---- the rollback
+
+
+@pytest.mark.spec("O1661")
+def test_repeated_rollback_deletes_a_declared_consumer_with_its_own_name(leader: Leader, bridge: Any) -> None:
+    move(leader, consumer="own")
+    del bridge.consumers["own"]["config"]["metadata"]
+    bridge.refuses_deletion = True
+    assert "run the command again to delete it" in refusal(leader, BACK, **DURABLE, delete=True)
+    assert (mark_of(leader), list(bridge.consumers)) == (None, ["own"])
+
+    bridge.refuses_deletion = False
+    assert ask(leader, BACK, **DURABLE, delete=True)["deletes"]
+    assert bridge.consumers == {}
+    assert "deletes" not in ask(leader, BACK, **DURABLE, delete=True)
+
+
+@pytest.mark.spec("O1661")
+def test_rollback_without_jetstream_clears_the_mark_and_fails(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    bridge.is_down = True
+    assert "with --consumer d to delete it" in refusal(leader, BACK, **DURABLE, delete=True)
+    assert mark_of(leader) is None
+    assert "may be left" in refusal(leader, BACK, **DURABLE, delete=True)
+
+
+@pytest.mark.spec("O1661")
+def test_rollback_keeps_a_consumer_that_alone_has_messages(leader: Leader, bridge: Any) -> None:
+    resume_after_removal(leader)
+    move(leader, adopt=True)
+    assert "messages that the channel lacks" in ask(leader, BACK, **DURABLE, delete=True)["kept"]
+    assert bridge.starts() == {"d": 102}
+
+
+@pytest.mark.spec("O1661")
+def test_rollback_keeps_the_consumer_if_forced_or_if_the_application_has_made_it(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    ask(leader, BACK, **DURABLE, delete=True, force=True)
+    del bridge.consumers["d"]["config"]["metadata"]
+    move(leader, adopt=True)
+    for _ in range(2):
+        assert "not known to come from a move" in ask(leader, BACK, **DURABLE, delete=True)["kept"]
+    assert bridge.starts() == {"d": 102}
 
 
 @pytest.mark.spec("O1403")
@@ -502,14 +596,7 @@ def test_rollback_of_an_unmarked_durable_fails_while_only_its_consumer_has_messa
 
 @pytest.mark.spec("O749")
 def test_rollback_can_be_repeated_after_the_old_subscriber_has_continued(leader: Leader) -> None:
-    move(leader)
-    ask(leader, BACK, **DURABLE)
-    client = leader.client()
-    subscription = client.subscribe("foo", "in", durable="d")
-    for seq in (2, 3):
-        client.ack(subscription, seq)
-    client.close()
-    purge(leader, 4)
+    finish_jobs_after_rollback(leader)
     assert ask(leader, PLAN_BACK, **DURABLE)["next"] == 4
 
 
@@ -521,7 +608,7 @@ def test_rollback_leaves_the_position_alone_and_needs_no_jetstream(leader: Leade
     bridge.is_down = is_down
     hint = {"problem": "JetStream is down"} if is_down else {"repeated": 3, "reset_to": 5}
     expected = MOVED | {"next": 2, "was_moved": True} | hint
-    assert ask(leader, PLAN_BACK, **DURABLE) == expected
+    assert ask(leader, PLAN_BACK, **DURABLE) == expected | {"deletes": True}
     assert "was used in the meantime" in refusal(leader, BACK, **DURABLE, offline_since_ns=1)
     assert mark_of(leader) is not None
 
