@@ -3,6 +3,8 @@
 The cluster is that of docs/operate/secure.md. The publishers `shop` and `store` write to `orders.eu` and `orders.us`.
 `billing` and `invoicing` read the former, and `invoicing` writes to `bills`, which `ledger` reads. The queue group
 `shipping` reads all orders, including those that `branches` writes to 57 more channels.
+
+A shorter test moves one service of each kind on a single server, with as few commands as possible.
 """
 
 import itertools
@@ -16,6 +18,9 @@ import pytest
 import trustme
 
 from tests.support.clients.builds import CLIENTS, stan_client
+from tests.support.clients.jetstream import Application, configure, jetstream_in
+from tests.support.clients.moved_queues import run
+from tests.support.clients.services import Publisher, Service
 from tests.support.commands.terminal import TIMEOUT_S, Terminal, open_terminal
 from tests.support.manual import Page, alone
 from tests.support.original.cluster import (
@@ -30,6 +35,7 @@ from tests.support.original.cluster import (
 )
 from tests.support.original.store import OriginalStore, message, protobuf
 from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
 
@@ -237,7 +243,7 @@ def move_subscribers(terminal: Terminal, shop: Shop, page: Page) -> None:
     done = shop.processed("billing", "orders.eu")
     shop.wait_published("orders.eu")
     back, resumes = page.take("--back")
-    terminal.run(f"{alone(back)} | tee back.txt", "…" + re.sub(r"\d+", "…", resumes))
+    terminal.run(f"{alone(back)} | tee back.txt", "…" + re.sub(r"\d+", "…", resumes) + "…")
     (reset,) = re.findall(r"`(stan-admin durables reset .*?)`", (shop.directory / "back.txt").read_text())
     terminal.run(f"{reset} --yes")
     shop.start("stan", "billing")
@@ -259,7 +265,7 @@ def move_publishers(terminal: Terminal, shop: Shop, page: Page) -> None:
     terminal.run(f"! {PROGRESS}", "bills ledger …move-durable bills ledger…", "…move-publishers 'orders.*'…58 channels")
     shop.stop("billing", "ledger")
     shop.wait_published("bills")
-    terminal.run("stan-admin jetstream move-durable orders.eu billing --replace --yes --server local://")
+    terminal.run("stan-admin jetstream move-durable orders.eu billing --yes --server local://")
     terminal.run("stan-admin jetstream move-durable bills ledger --yes --server local://")
     shop.start("jetstream", "billing", "ledger")
     shop.check_traffic()
@@ -357,3 +363,46 @@ def test_from_the_original_to_plain_nats(tmp_path: Path) -> None:
             shop.wait_processed(channel)
         assert shop.acked("orders.eu") <= set(shop.processed("ledger", "bills"))
     assert page.blocks == []
+
+
+def test_each_kind_of_service_moves_with_one_command(tmp_path: Path) -> None:
+    """Each service has a backlog when it moves, and would repeat the whole stream if it had to create its consumer."""
+    limits = "store_limits { max_bytes: 1MB, channels { jobs { remove_acked: true, refuse_when_full: true } } }"
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: [">"]', streaming=limits)
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options) as server:
+        app, orders = Application(nats.url), ("orders.eu", "orders.us")
+        publisher, channels = Publisher(app), (*orders, "jobs")
+        billing, audit = Service(publisher, "billing", orders), Service(publisher, "audit", orders, "auditors")
+        shipping, worker = Service(publisher, "shipping", orders, "all"), Service(publisher, "worker", ["jobs"], "pool")
+        services = (billing, audit, shipping, worker)
+        publisher.publish(channels)
+        for service in services:
+            service.run_on_stan()
+        publisher.publish(channels)
+
+        def run_new_services() -> None:
+            billing.run_on_jetstream("billing")
+            audit.run_on_jetstream("auditors", is_push=True)
+            shipping.run_on_jetstream("dispatch")
+            worker.run_on_jetstream("worker-pool")
+            assert [service for service in services if not service.has_processed_each_once()] == []
+
+        # The change of mind.
+        run(app, "move-durable orders.* billing")
+        run(app, "move-durable orders.* billing --back")
+        billing.run_on_stan()
+        publisher.publish(channels)
+
+        run(app, "move-durable orders.* billing")
+        run(app, "move-durable orders.* audit --consumer auditors --deliver-subject push.{channel}.{consumer}")
+        run(app, "move-durable orders.* shipping --consumer dispatch")
+        run(app, "move-durable jobs worker")
+        run_new_services()
+        run(app, "move-publishers >")
+        publisher.publish(channels)
+        assert "3 handed over" in run(app, "finish")
+        server.stop()
+        for channel in channels:
+            app.write(channel, "last")
+            publisher.published[channel].append("last")
+        run_new_services()

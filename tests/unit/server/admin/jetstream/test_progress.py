@@ -187,6 +187,15 @@ def test_idle_consumer_and_loss_each_need_their_own_option(fields, states):
         with_idle_allowed(found, ["d", "e"])
 
 
+@pytest.mark.spec("O1406")
+def test_durables_of_the_same_name_get_different_consumers():
+    found = rows(
+        [channel()], [durable(), durable(client="e"), durable(**MOVED | {"consumer": "x"}, client="f")], [copy()]
+    )
+    assert [row.state for row in found[1:]] == ["same name", "same name", "done"]
+    assert found[1].next == f"{MOVE} --consumer '{{consumer}}-c'"
+
+
 def steps(names, durables, leave=()):
     found = rows([channel(name=name) for name in names], durables, [copy(channel=name) for name in names])
     return [
