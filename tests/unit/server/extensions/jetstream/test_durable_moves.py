@@ -13,7 +13,7 @@ from server.extensions.jetstream import backlog_comparison, displacement, stream
 from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.binding import BINDING_KEY, Binding
 from server.extensions.jetstream.commands import POLL_S, handlers
-from server.extensions.jetstream.consumers import CONSUMER_NOT_FOUND
+from server.extensions.jetstream.consumers import CONSUMER_NOT_FOUND, list_other_consumers
 from server.extensions.jetstream.finished_jobs import UNKNOWN
 from server.extensions.jetstream.moved_consumers import WATCH_INTERVAL_S, MovedConsumers
 from server.extensions.jetstream.reading import StreamMessage
@@ -83,6 +83,9 @@ class Bridge:
             if name not in self.consumers:
                 raise JetStreamError("consumer not found", CONSUMER_NOT_FOUND)
             return self.consumers[name]
+        elif verb.startswith("CONSUMER.NAMES."):
+            names = list(self.consumers)
+            return {"consumers": names[fields["offset"] :][:30], "limit": 30, "total": len(names)}
         elif verb.startswith("CONSUMER.LIST."):
             await asyncio.sleep(self.list_s)
             return {"consumers": list(self.consumers.values()), "limit": 256, "total": len(self.consumers)}
@@ -516,6 +519,12 @@ def test_durables_that_would_share_a_name_are_refused(leader: Leader) -> None:
     error = move(leader)["error"]
     assert all(text in error for text in ('client "current" on "foo" (online)', "(offline since ", "durables rm"))
     assert move(leader, consumer="old")["result"] == MOVED | {"consumer": "old"}
+
+
+def test_consumers_of_other_moved_durables_are_not_listed(bridge: Any) -> None:
+    known = {f"d{number}" for number in range(50)}
+    bridge.consumers = dict.fromkeys(known) | {"other": {"name": "other"}}  # a listing would fail on these
+    assert asyncio.run(list_other_consumers(bridge, "foo", known)) == {"other": {"name": "other"}}
 
 
 # ---- the rollback
