@@ -27,10 +27,15 @@ PULL_MAX_BYTES: Final = 2 * 1024 * 1024
 """The largest pull request, in bytes. Pulls start small and double, so that a short read cannot clog a slow link."""
 
 PULL_EXPIRY_NS: Final = 30_000_000_000
-HEARTBEAT_NS: Final = 1_000_000_000
+HEARTBEAT_S: Final = 1
+HEARTBEAT_MAX_S: Final = 15
+"""JetStream refuses a pull request whose heartbeat interval is more than half of its expiry."""
+
+QUIET_HEARTBEATS_PER_S: Final = 40
+"""How many heartbeats all quiet sources of a server should receive together. Each costs CPU time on both sides."""
 
 SILENCE_MAX_S: Final = 3.0
-"""Time without a message or a heartbeat after which a consumer counts as lost, in seconds."""
+"""Time without a message or a heartbeat after which a consumer counts as lost, in seconds, at `HEARTBEAT_S`."""
 
 ATTEMPTS_MAX: Final = 4
 """How many consumers in a row may fail without delivering a message before reading a stream is given up."""
@@ -67,9 +72,17 @@ def sequence_of(reply: bytes) -> int:
     return int(numbers_of(reply)[0])
 
 
+def quiet_heartbeat_s(source_count: int) -> int:
+    """Return the heartbeat interval of a quiet source on a server that has `source_count` sources."""
+    return min(max(source_count // QUIET_HEARTBEATS_PER_S, HEARTBEAT_S), HEARTBEAT_MAX_S)
+
+
 @dataclass(slots=True)
 class Deliveries:
-    """Checks what one consumer delivers, and decides when to send it the next pull request. Pure."""
+    """Checks what one consumer delivers, and decides when to send it the next pull request. Pure.
+
+    The consumer is *quiet* if its previous pull request has expired without a message.
+    """
 
     pending: int
     """The number of messages in the stream after those received, as last reported by JetStream."""
@@ -80,6 +93,11 @@ class Deliveries:
     """Whether a heartbeat has confirmed that the consumer has nothing more to deliver. The caller resets it."""
     error: JetStreamError | None = None
     """The reason why the consumer is unusable, or None. Messages received before the error are still valid."""
+    quiet_heartbeat_s: int = HEARTBEAT_S
+    """The heartbeat interval to request while the consumer is quiet."""
+    heartbeat_s: int = HEARTBEAT_S
+    """The heartbeat interval of the latest pull request."""
+    _is_quiet: bool = False
     _delivered: int = 0
     _left: int = 0
     """The number of messages that the open pull request may still deliver, or 0 if no request is open."""
@@ -97,9 +115,10 @@ class Deliveries:
             return None
         self._pull_bytes = min(2 * self._pull_bytes, PULL_MAX_BYTES)
         self._left, self._left_bytes = (1, 0) if self._is_next_large else (self.batch_max, self._pull_bytes)
-        self._is_next_large = False
+        self.heartbeat_s = self.quiet_heartbeat_s if self._is_quiet else HEARTBEAT_S
+        self._is_next_large = self._is_quiet = False
         limits = {"batch": self._left, "max_bytes": self._left_bytes}
-        return json.dumps(limits | {"expires": PULL_EXPIRY_NS, "idle_heartbeat": HEARTBEAT_NS}).encode()
+        return json.dumps(limits | {"expires": PULL_EXPIRY_NS, "idle_heartbeat": self.heartbeat_s * 10**9}).encode()
 
     def add(self, received: Received) -> None:
         subjects = iter(received.subjects)
@@ -143,6 +162,7 @@ class Deliveries:
                 self.lose("messages were lost in transit from JetStream")
         elif status.startswith("408 Request Timeout"):
             self._left = 0
+            self._is_quiet = self._left_bytes == self._pull_bytes
         elif status.startswith("409 Message Size Exceeds MaxBytes"):
             self._left = 0
             self._is_next_large = self._left_bytes == self._pull_bytes
@@ -184,14 +204,15 @@ class ConsumerReader:
         deliveries = self.deliveries
         if not deliveries.is_ready:
             self._pull()
-            self._deadline = self._deadline or asyncio.get_running_loop().time() + self._silence_max_s
+            silence_max_s = self._silence_max_s + deliveries.heartbeat_s - HEARTBEAT_S
+            self._deadline = self._deadline or asyncio.get_running_loop().time() + silence_max_s
             try:
                 async with asyncio.timeout_at(self._deadline):
                     self.wakeup.clear()
                     await (self.wakeup.wait() if may_block else asyncio.sleep(0))
             except TimeoutError:
                 if self._deadline:  # after a stall of this process, the data and the timeout come together
-                    deliveries.lose(f"JetStream sent no heartbeat for {self._silence_max_s:.0f} s")
+                    deliveries.lose(f"JetStream sent no heartbeat for {silence_max_s:.0f} s")
         return deliveries.is_ready
 
     def put_back(self, messages: list[StreamMessage]) -> None:
@@ -199,7 +220,7 @@ class ConsumerReader:
         self.deliveries.messages[:0] = messages
 
     async def read(self, *, prefetch: bool = True) -> list[StreamMessage]:
-        """Return the next messages, or an empty list about once a second while there are none.
+        """Return the next messages, or an empty list at each heartbeat while there are none.
 
         With `prefetch`, one more pull request is served while the caller processes them. Raises ConsumerLostError, or
         JetStreamError if a new consumer is unlikely to help.

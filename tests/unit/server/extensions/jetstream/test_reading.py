@@ -14,6 +14,7 @@ from server.extensions.jetstream.reading import (
     Deliveries,
     StreamMessage,
     probe,
+    quiet_heartbeat_s,
 )
 from server.nats.reader import Received
 
@@ -79,6 +80,21 @@ def test_next_pull_request_depends_on_how_the_previous_one_ended(
 ) -> None:
     request = json.loads(after(*reads).next_request() or "null")
     assert (request and (request["batch"], request["max_bytes"])) == wanted
+
+
+@pytest.mark.spec("O1695")
+@pytest.mark.parametrize(("sources", "quiet_s"), [(1, 1), (79, 1), (200, 5), (600, 15), (5000, 15)])
+def test_heartbeats_are_slow_only_after_a_pull_request_without_messages(sources: int, quiet_s: int) -> None:
+    deliveries, intervals = after(), []
+    deliveries.quiet_heartbeat_s = quiet_heartbeat_s(sources)
+    expired = status("408 Request Timeout")
+    for reads in ([expired], [message(1), expired], [expired], [message(2), message(3), message(4)]):
+        for received in reads:
+            deliveries.add(received)
+        request = json.loads(deliveries.next_request())
+        assert 2 * request["idle_heartbeat"] <= request["expires"]
+        intervals.append(request["idle_heartbeat"] / 10**9)
+    assert intervals == [quiet_s, 1, quiet_s, 1]
 
 
 def test_requests_grow_to_a_limit() -> None:
