@@ -31,5 +31,6 @@ def same_name_error(name: str, durables: Sequence[Namesake]) -> str:
     listed = ", ".join(map(str, durables[:LISTED_MAX])) + ", ..." * (len(durables) > LISTED_MAX)
     return (
         f"{len(durables)} durables would get the same consumer name {format_value(name)}: {listed}. Remove an abandoned"
-        " one with `stan-admin durables rm`, or move each with its own --consumer"
+        " one with `stan-admin durables rm`, or move each with its own --consumer, in which {channel} stands for the"
+        " channel"
     )

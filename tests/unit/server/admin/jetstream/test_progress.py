@@ -196,8 +196,15 @@ def test_durables_of_the_same_name_get_different_consumers():
     assert found[1].next == f"{MOVE} --consumer '{{consumer}}-c'"
 
 
+@pytest.mark.spec("O1406")
+def test_durables_of_channels_that_share_a_stream_get_different_consumers():
+    copies = [copy(**SOURCE), copy(**SOURCE, channel="b")]
+    found = rows([channel(), channel(name="b")], [durable(), durable(channel="b")], copies)
+    assert found[1].next == f"{MOVE} --consumer '{{consumer}}-{{channel}}'"
+
+
 def steps(names, durables, leave=()):
-    found = rows([channel(name=name) for name in names], durables, [copy(channel=name) for name in names])
+    found = rows([channel(name=name) for name in names], durables, [copy(channel=name, stream=name) for name in names])
     return [
         row.next.removeprefix("stan-admin jetstream ")
         for row in merged(with_left(found, leave), Commands())

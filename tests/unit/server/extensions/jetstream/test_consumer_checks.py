@@ -95,7 +95,8 @@ def with_backlog(name: str, *, delivered: int, floor: int, pending: int = 1, una
 )
 def test_idle_consumer(acks: int, floor: int, pending: int, expected: bool) -> None:
     info = {"ack_floor": {"consumer_seq": acks, "stream_seq": floor}, "num_pending": pending, "num_ack_pending": 0}
-    assert is_idle(info, MARK) == expected
+    assert is_idle(info | {"num_redelivered": 0}, MARK) == expected
+    assert not is_idle(info | {"num_redelivered": 1}, MARK)
 
 
 @pytest.mark.spec("O1680")

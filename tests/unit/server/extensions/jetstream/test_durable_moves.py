@@ -73,6 +73,7 @@ class Bridge:
             await asyncio.sleep(CREATION_S)
             floor = {"stream_seq": 0}
             self.consumers[name] = {"name": name, "config": fields["config"], "ack_floor": floor, "num_ack_pending": 0}
+            self.consumers[name]["num_redelivered"] = 0
             self.consumers[name] |= {"created": "1970-01-01T00:00:02Z", "delivered": floor | {"consumer_seq": 0}}
             self.consumers[name]["num_pending"] = 0
         elif verb.startswith("CONSUMER.DELETE."):
