@@ -236,7 +236,8 @@ def move_many_back(
             if found.durable.moved_consumer:
                 return found, await MoveBack.prepare(data, found.durable, options)
             with suppress(RefusedError):  # an earlier run may have cleared the mark, and left the consumer
-                if (rollback := await MoveBack.prepare(data, found.durable, options)).position.deletes:
+                rollback = await MoveBack.prepare(data, found.durable, options)
+                if rollback.position.deletes and rollback.position.consumer:
                     return found, rollback
             return Outcome(SKIPPED, "it is not marked as moved")
 

@@ -39,6 +39,16 @@ CONSUMER_PLACEHOLDER: Final = "{consumer}"
 DEFAULT_ACK_WAIT_S: Final = 30
 DEFAULT_MAX_IN_FLIGHT: Final = 1024
 
+_DELIBERATE_SETTINGS: Final = (
+    "backoff",
+    "idle_heartbeat",
+    "flow_control",
+    "headers_only",
+    "rate_limit_bps",
+    "pause_until",
+)
+"""The settings that no client sets by default, and that a replacement would lose."""
+
 
 @dataclass(frozen=True, slots=True)
 class DurableIdentity:
@@ -91,11 +101,19 @@ def adoption_counts(consumer: dict[str, Any], position: DurablePosition, stream_
     return end - earliest - position.starting_at(earliest).unacked_before(end), position.unacked_before(latest)
 
 
+def is_attached(consumer: dict[str, Any]) -> bool:
+    """Return whether an application is waiting for a consumer's messages."""
+    return bool(consumer.get("push_bound") or consumer.get("num_waiting"))
+
+
 def is_unused(consumer: dict[str, Any], filters: Collection[str]) -> bool:
-    """Return whether a consumer has one of `filters`, in which "" is none, has delivered nothing, and has no client."""
-    is_attached = consumer.get("push_bound") or consumer.get("num_waiting")
-    has_filter = consumer["config"].get("filter_subject", "") in filters and "filter_subjects" not in consumer["config"]
-    return has_filter and not (is_attached or consumer["delivered"]["consumer_seq"])
+    """Return whether a consumer can be replaced unnoticed. It must have one of `filters`, in which "" is none."""
+    config = consumer["config"]
+    has_filter = config.get("filter_subject", "") in filters and "filter_subjects" not in config
+    has_own_settings = any(map(config.get, _DELIBERATE_SETTINGS)) or config.get("max_deliver", -1) > 0
+    if has_own_settings and not metadata_of(consumer, STATE):
+        return False
+    return has_filter and not (is_attached(consumer) or consumer["delivered"]["consumer_seq"])
 
 
 def is_continued(consumer: dict[str, Any], durable: Subscription | QueueGroup) -> bool:
