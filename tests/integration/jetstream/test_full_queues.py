@@ -13,6 +13,7 @@ from server.cli import signal_command
 from server.protocol.data_api import subject
 from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, trouble
 from tests.support.clients.moved_queues import create_durables, problems, run, wait_for_problem, work
+from tests.support.clients.publisher_moves import update
 from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID
 from tests.support.commands.admin_process import in_process
 from tests.support.network.raw_nats import RawNats
@@ -238,3 +239,15 @@ def test_stream_of_a_blocked_mirror_gets_raised_limits_but_no_lower_ones(tmp_pat
             server.start()
             trouble(app, "jobs", "another publisher")
             assert app.api("STREAM.INFO.jobs")["config"]["max_msgs"] == expected
+
+
+@pytest.mark.spec("O1661")
+def test_rollback_keeps_the_consumer_of_a_message_that_the_source_has_skipped(app: Application) -> None:
+    move(app, "large")
+    run(app, "move-publishers large")
+    update(app, "large", max_bytes=-1)
+    app.write("large", "x" * (1024 * 1024 - 8))
+    assert app.settled("large", 1)["lost"] == 1
+
+    assert "is kept" in run(app, "move-durable large d --back")
+    assert len(work(app, "large", "d", 1)[0]) == 1024 * 1024 - 8

@@ -19,6 +19,7 @@ from server.extensions.jetstream.consumer_plans import (
     choose,
     delivery_settings,
     finished_metadata,
+    is_unused,
     push_settings,
 )
 from store.entries.holders import Holders
@@ -188,3 +189,16 @@ def test_work_queue_settings_that_the_consumer_lacks_are_named():
     limits = EffectiveLimits(0, 1, 0, 0, 0, refuse_when_full=True, single_active=True)
     _, (order,) = delivery_settings(group(), limits, 5, is_prepared=False)
     assert order.endswith("--max-ack-pending 1")
+
+
+@pytest.mark.parametrize(
+    ("config", "expected"),
+    [
+        ({"max_deliver": -1, "max_waiting": 512}, True),
+        ({"max_deliver": 3}, False),
+        ({"flow_control": True}, False),
+        ({"max_deliver": 3, "metadata": {"stan_state": "finished"}}, True),
+    ],
+)
+def test_consumer_with_settings_of_its_own_is_not_replaced_unasked(config, expected):
+    assert is_unused({"config": config, "delivered": {"consumer_seq": 0}}, [""]) is expected

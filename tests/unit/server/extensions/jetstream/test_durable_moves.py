@@ -549,7 +549,7 @@ def test_repeated_rollback_deletes_a_declared_consumer_with_its_own_name(leader:
 def test_rollback_without_jetstream_clears_the_mark_and_fails(leader: Leader, bridge: Any) -> None:
     move(leader)
     bridge.is_down = True
-    assert "with --consumer d to delete it" in refusal(leader, BACK, **DURABLE, delete=True)
+    assert "again to delete it" in refusal(leader, BACK, **DURABLE, delete=True)
     assert mark_of(leader) is None
     assert "may be left" in refusal(leader, BACK, **DURABLE, delete=True)
 
@@ -570,7 +570,18 @@ def test_rollback_keeps_the_consumer_if_forced_or_if_the_application_has_made_it
     move(leader, adopt=True)
     for _ in range(2):
         assert "not known to come from a move" in ask(leader, BACK, **DURABLE, delete=True)["kept"]
+    assert "not known to come from a move" in ask(leader, BACK, **DURABLE, delete=True, consumer="d")["kept"]
     assert bridge.starts() == {"d": 102}
+
+
+@pytest.mark.spec("O1661")
+def test_rollback_keeps_the_consumer_until_its_application_has_stopped(leader: Leader, bridge: Any) -> None:
+    move(leader)
+    bridge.consumers["d"]["num_waiting"] = 1
+    assert "it is in use" in ask(leader, BACK, **DURABLE, delete=True)["kept"]
+    bridge.consumers["d"]["num_waiting"] = 0
+    ask(leader, BACK, **DURABLE, delete=True)
+    assert bridge.consumers == {}
 
 
 @pytest.mark.spec("O1403")
