@@ -17,7 +17,7 @@ from server.config.model import Options
 from server.config.nats_tree import lower_keys
 from server.config.ports import ANY_HOST, PORT_RANDOM
 from server.config.units import format_duration
-from server.extensions.jetstream.names import candidates
+from server.extensions.jetstream.client.names import candidates
 from server.nats import address
 from server.nats.embedded.command import join
 

@@ -32,7 +32,7 @@ def for_startup(options: Options) -> Iterator[str]:
     if options.encryption.key:
         yield from ("cryptography.exceptions", "cryptography.hazmat.primitives.ciphers.aead")
     if options.jetstream.is_used:
-        yield "server.extensions.jetstream.mirrors"
+        yield "server.extensions.jetstream.leadership.bridge"
     if options.partitioning:
         yield from ("server.cluster.partitioning.exchange", "server.extensions.owners.lost_subscriptions")
     if options.cluster_group:
@@ -58,7 +58,10 @@ def for_data_requests(options: Options) -> Iterator[str]:
     """Yield the modules that handle the requests of `stan-admin`."""
     yield "server.extensions.data_api.service"
     if options.jetstream.is_used:
-        yield from ("server.extensions.jetstream.commands", "server.extensions.jetstream.consumer_reports")
+        yield from (
+            "server.extensions.jetstream.requests.commands",
+            "server.extensions.jetstream.requests.consumer_reports",
+        )
     if options.cluster_group:
         yield from ("server.extensions.moves.commands", "server.extensions.owners.commands")
 

@@ -106,7 +106,9 @@ def test_only_asyncio_nats_client_provides_the_nats_package() -> None:
     assert set(importlib.metadata.packages_distributions()["nats"]) == {"asyncio-nats-client"}
 
 
-@pytest.mark.parametrize("package", ["server", "server.admin", "server.storage", "raft", "store"])
+@pytest.mark.parametrize(
+    "package", ["server", "server.admin", "server.extensions.jetstream", "server.storage", "raft", "store"]
+)
 def test_map_of_the_code_shows_the_enforced_layers(package: str) -> None:
     configuration = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     contracts = configuration["tool"]["importlinter"]["contracts"]

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from server.extensions.jetstream.crossing_room import Capacity, ExchangeStep, next_step
+from server.extensions.jetstream.directions.crossing_room import Capacity, ExchangeStep, next_step
 
 LIMIT = 6
 CHUNK = 4

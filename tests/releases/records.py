@@ -25,8 +25,10 @@ from server.broker.limits import protection
 from server.broker.requests import marks
 from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity
-from server.extensions.jetstream import binding, consumer_plans, frames, guarantees, position
-from server.extensions.jetstream.status import Losses
+from server.extensions.jetstream.consumers import plans
+from server.extensions.jetstream.copying import frames, guarantees
+from server.extensions.jetstream.records import binding, position
+from server.extensions.jetstream.records.status import Losses
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.storage.backup import file as backup
@@ -242,8 +244,8 @@ def write_mirrored(stamp: frames.HeaderStamp) -> bytes:
     return frame.removeprefix(b"HPUB jobs inbox ")
 
 
-def write_consumer(origin: consumer_plans.DurableIdentity) -> bytes:
-    metadata = consumer_plans.finished_metadata(origin, 5, consumer_plans.DurablePosition(7, ((9, 10),)))
+def write_consumer(origin: plans.DurableIdentity) -> bytes:
+    metadata = plans.finished_metadata(origin, 5, plans.DurablePosition(7, ((9, 10),)))
     return json.dumps({"config": {"metadata": metadata}}).encode()
 
 
@@ -422,9 +424,9 @@ SAMPLES = {
     ),
     "mirrored message": single(frames.HeaderStamp(7, 99), write_mirrored, frames.stamp_of),
     "consumer metadata": single(
-        consumer_plans.DurableIdentity("prod", "jobs", "", "work", "crew"),
+        plans.DurableIdentity("prod", "jobs", "", "work", "crew"),
         write_consumer,
-        lambda it: consumer_plans.DurableIdentity.read(json.loads(it)),
+        lambda it: plans.DurableIdentity.read(json.loads(it)),
     ),
     "cluster.json": files(
         location.ClusterRecord(cluster_id="prod", node_id="a", log_path=Path("/data/log"), has_joined=False),

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from server.broker.recent_counts import ConsumerNames, RecentCount
-from server.extensions.jetstream.status import MirrorOrSource
+from server.extensions.jetstream.records.status import MirrorOrSource
 from server.monitoring.consumers import id_of
 from server.monitoring.counts import lost_count
 from server.monitoring.response import CHUNK_US, Fragment, Fragments

@@ -13,7 +13,7 @@ from typing import Final
 from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.arrivals import AHEAD_MAX_NS
 from server.config.units import SECOND_NS
-from server.extensions.jetstream.status import STARTING
+from server.extensions.jetstream.records.status import STARTING
 from server.monitoring.consumers import describe
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource

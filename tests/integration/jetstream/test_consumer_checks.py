@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from server.extensions.jetstream.api import JetStream, stream_info
-from server.extensions.jetstream.consumer_checks import count_dropped, skipping_setting
+from server.extensions.jetstream.client.api import JetStream, stream_info
+from server.extensions.jetstream.consumers.checks import count_dropped, skipping_setting
 from server.nats.dial import Security
 from server.nats.link import Link
 from store.entries.operations import MoveMark

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from server.extensions.jetstream.streams import nats_version
+from server.extensions.jetstream.client.streams import nats_version
 from server.protocol import stan_pb2 as pb
 from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, trouble
 from tests.support.clients.raw_client import RawClient

@@ -6,7 +6,7 @@ import json
 import pytest
 import pytest_asyncio
 
-from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.client.api import JetStream
 from server.nats.dial import Security
 from server.nats.link import Link
 from tests.support.clients.durable_scene import DEADLINE_S, Scene

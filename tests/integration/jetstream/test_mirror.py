@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from server.extensions.jetstream.names import candidates
+from server.extensions.jetstream.client.names import candidates
 from server.nats.reader import header_value
 from server.protocol.data_api import subject
 from tests.support.clients.jetstream import jetstream_in

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from server.extensions.jetstream.reading import sequence_of
+from server.extensions.jetstream.client.reading import sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from tests.support.clients.builds import ClientProgram, c_client

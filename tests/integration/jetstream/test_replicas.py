@@ -11,9 +11,9 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity
 from server.errors import DataError
-from server.extensions.jetstream.api import JetStream, JetStreamError, error_from_reply
-from server.extensions.jetstream.replicas import Replicas, require_all_online
-from server.extensions.jetstream.streams import Destination, find_or_create
+from server.extensions.jetstream.client.api import JetStream, JetStreamError, error_from_reply
+from server.extensions.jetstream.client.replicas import Replicas, require_all_online
+from server.extensions.jetstream.client.streams import Destination, find_or_create
 from server.storage.streams.identity import check_identity
 from tests.support.network.nats_process import HOST, NatsProcess, free_port
 from tests.support.network.raw_nats import RawNats

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 import pytest_asyncio
 
-from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.client.api import JetStream
 from server.nats.dial import Security
 from server.nats.link import Link
 from server.protocol import stan_pb2 as pb

@@ -7,7 +7,7 @@ import pytest
 import pytest_asyncio
 
 from server.cluster.subjects import moves_subject
-from server.extensions.jetstream.status import NOT_ATTACHED, NOT_CHECKED
+from server.extensions.jetstream.records.status import NOT_ATTACHED, NOT_CHECKED
 from server.extensions.moves.moves_pb2 import Envelope
 from server.extensions.moves.protocol import MoveEvent
 from server.extensions.moves.service import RunningMove

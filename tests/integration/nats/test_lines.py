@@ -6,7 +6,7 @@ import re
 import pytest
 
 from server.errors import SubjectError
-from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.client.api import JetStream, JetStreamError
 from server.nats.dial import Security
 from server.nats.lines import hpub_head
 from server.nats.link import Link

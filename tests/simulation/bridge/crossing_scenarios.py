@@ -5,7 +5,7 @@ Beyond the checker's rules, they require that no message is lost at all, which i
 
 from collections.abc import Callable
 
-from server.extensions.jetstream.appending import BATCH_MAX
+from server.extensions.jetstream.directions.appending import BATCH_MAX
 from tests.simulation.violation import ViolationError
 from tests.support.clocks.moved_loop import NS
 

@@ -7,14 +7,15 @@ from server.admin.jetstream import status
 from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
-from server.extensions.jetstream import position_channel, source, streams
-from server.extensions.jetstream.alignment import Alignment
-from server.extensions.jetstream.appending import StreamAppender
-from server.extensions.jetstream.backlog_comparison import Differences
-from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.crossing_room import Capacity
-from server.extensions.jetstream.durable_moves import DurableMove
-from server.extensions.jetstream.mirrors import Mirrors
+from server.extensions.jetstream.client import streams
+from server.extensions.jetstream.directions.appending import StreamAppender
+from server.extensions.jetstream.directions.crossing_room import Capacity
+from server.extensions.jetstream.durables.backlog_comparison import Differences
+from server.extensions.jetstream.durables.move import DurableMove
+from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.records.alignment import Alignment
+from server.extensions.jetstream.records.binding import Binding
+from server.extensions.jetstream.sources import position_channel, source
 from tests.simulation.defects import DEFECTS, Defect
 
 _claim = streams.claim

@@ -7,8 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.reading import sequence_of
+from server.extensions.jetstream.client.api import JetStream, JetStreamError
+from server.extensions.jetstream.client.reading import sequence_of
 from server.protocol import stan_pb2 as pb
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import Done, in_process

@@ -11,8 +11,8 @@ from typing import Any
 
 from server.admin.access.connection import ClusterAddress
 from server.admin.messages.fetching import fetch
-from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.reading import read_batches
+from server.extensions.jetstream.client.api import JetStream, JetStreamError
+from server.extensions.jetstream.client.reading import read_batches
 from server.nats.dial import Security
 from server.nats.link import Link
 from server.protocol.stan_pb2 import MsgProto

@@ -36,7 +36,7 @@ PATHS: Final[dict[str, dict[str, tuple[float, float]]]] = {
     "requests": {
         "server.extensions.data_api.channels.PURGE_BUDGET_NS": (10**10, 0),
         "server.extensions.data_api.republishing.REQUEST_BUDGET_NS": (10**10, 1_000_000),
-        "server.extensions.jetstream.verification.STEP_NS": (10**10, 0),
+        "server.extensions.jetstream.requests.verification.STEP_NS": (10**10, 0),
     },
     "preallocation": {"raft.journal.writer.PREPARE_IDLE_S": (0, 3600)},
 }

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from server.config.jetstream import JetStreamOptions
-from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
+from server.extensions.jetstream.leadership.bridge import JetStreamConnection, Mirrors
 from server.nats.dial import Security
 from server.node.extensions import build_extensions
 from tests.support.leader import harness as leader_harness

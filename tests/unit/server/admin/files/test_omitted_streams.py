@@ -8,8 +8,8 @@ import pytest
 from server.admin.access.monitoring_client import MonitorError
 from server.admin.files.omitted_streams import EmbeddedStreams, find_streams
 from server.broker.limits.protection import SETTINGS_KEY
-from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.status import BINDING_KEY
+from server.extensions.jetstream.records.binding import Binding
+from server.extensions.jetstream.records.status import BINDING_KEY
 from server.storage.streams.layout import record_location
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from server.admin.views.status import sentence
 from server.cluster.catch_up.progress import NO_SPACE, CatchUpProgress
-from server.extensions.jetstream.reports import TIMED_OUT
-from server.extensions.jetstream.status import STARTING
+from server.extensions.jetstream.records.status import STARTING
+from server.extensions.jetstream.requests.reports import TIMED_OUT
 from server.monitoring.node_status import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import (
     Facts,

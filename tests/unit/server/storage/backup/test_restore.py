@@ -17,7 +17,7 @@ from raft.membership import Member, decode_configuration
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import BackupError, DataError, OptionError
-from server.extensions.jetstream.binding import BINDING_KEY
+from server.extensions.jetstream.records.binding import BINDING_KEY
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from server.storage.new_directory import RESTORE_SUFFIX, Clustered, NewDirectory

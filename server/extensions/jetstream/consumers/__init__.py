@@ -1,0 +1,1 @@
+"""Names, creates and checks the JetStream consumers that replace durables."""

@@ -1,0 +1,309 @@
+"""Changes the direction of copying, so that neither side receives its own messages back.
+
+When a stream becomes the source, the mirror may have been behind. It writes the remaining messages if the stream still
+ends with the channel's own. Otherwise a crossing begins (`crossing.py`), in which the source appends them. The binding
+records the result, so this happens once.
+When the stream becomes the mirror again, the mirror continues after the messages that the source has copied.
+"""
+
+import logging
+import shlex
+from collections.abc import Awaitable, Callable
+from copy import copy
+from dataclasses import dataclass, replace
+from functools import partial
+
+from server.broker.loading import read_loaded, until_loaded
+from server.errors import ServerError
+from server.extensions.jetstream.client import names
+from server.extensions.jetstream.client.api import JetStream, stream_info
+from server.extensions.jetstream.client.reading import StreamMessage, probe
+from server.extensions.jetstream.client.streams import Info, channel_of
+from server.extensions.jetstream.copying import stream_view
+from server.extensions.jetstream.copying.frames import stamp_of
+from server.extensions.jetstream.copying.resume import ChannelView, restored_offset, resume
+from server.extensions.jetstream.copying.runner import Shared
+from server.extensions.jetstream.copying.stream_view import find_boundary, state_of, stored_message, view_of
+from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of, recreations_of
+from server.extensions.jetstream.records.crossing import (
+    CROSSING_KEY,
+    Crossing,
+    begun,
+    crossing_of,
+    current_crossing,
+    union,
+    with_losses_unmirrored,
+)
+from server.extensions.jetstream.records.mirror_pb2 import Checkpoint, Remains
+from server.extensions.jetstream.records.position import SourcePosition, position_in
+from server.extensions.jetstream.records.status import BINDING_KEY
+from store.entries.message import timestamp_ns
+from store.entries.operations import SetExtensionState
+from store.machine.state import Channel
+from store.store import Store
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Reversal:
+    """The change from mirror to source for one channel and stream. Its methods raise JetStreamError."""
+
+    shared: Shared
+    channel: Channel
+    stream: str
+
+    async def complete(self, info: Info, finish: Callable[[int, int], Awaitable[None]], *, is_first: bool) -> bool:
+        """End the channel's former mirror, and return whether there was one.
+
+        `finish(first, last)` mirrors the remaining messages. `is_first` means that the source has never run.
+        """
+        if (binding := await self._former_binding(info, is_first=is_first)) is None:
+            return False
+        last = self.channel.last_seq
+        first, is_writable = await self._mirrored_end(info, binding)
+        end, reason = first, "other messages follow the mirrored ones"
+        if first <= last and is_writable:
+            await self._commit(binding)
+            try:
+                await finish(first, last)
+                end = last + 1
+            except ServerError as error:
+                binding = binding_of(self.channel) or binding
+                reason = reason if binding.blocked_at else str(error)
+                info = await stream_info(self.shared.jetstream, self.stream)
+                end, _ = await self._mirrored_end(info, binding)
+            else:
+                binding = binding_of(self.channel) or binding
+
+        binding = binding.ended(end, last)
+        if end > last:
+            await self._commit(binding)
+            return True
+        await self._begin(binding, begun(binding, ((end, last),), end + binding.offset))
+        logger.info(
+            'Stream "%s" has become the source of channel "%s", and lacks %d of its messages, which are now appended: '
+            "%s", self.stream, self.channel.name, last + 1 - end, reason,
+        )  # fmt: skip
+        return True
+
+    async def check_end(self, info: Info, position: SourcePosition) -> None:
+        """Begin a crossing for the mirrored messages after `position` that JetStream has lost since the reversal."""
+        binding = binding_of(self.channel) or Binding()
+        end = binding.mirrored_to(self.stream)
+        if end is None or position.passed >= end or state_of(info).created_ns > position.newest_ns:
+            return
+        if await read_loaded(self.shared.port.shell, partial(self._was_recreated, binding)):
+            return
+        kept = await _kept_to(self.shared.jetstream, info, end, max(position.newest_ns, self.channel.last_timestamp_ns))
+        if kept >= end:
+            return
+
+        logger.warning('Stream "%s" has lost the mirrored messages %d to %d', self.stream, kept + 1, end)
+        first, last = max(kept + 1 - binding.offset, binding.start), binding.reversed_at - 1
+        if kept + 1 < first + binding.offset:  # these had an earlier offset, so their channel sequences are unknown
+            binding = binding.with_loss(kept + 1, first + binding.offset - 1)
+        if first > last:
+            await self._commit(binding)
+            return
+
+        owed, stream_first = union([(first, last)]), kept + 1
+        if earlier := current_crossing(self.channel, self.stream):  # its copies followed the lost messages
+            binding = earlier.with_owed(binding)
+            owed = union(owed, earlier.owed)
+            stream_first = min(stream_first, earlier.stream_first)
+        binding = binding.ended(first, last)
+        await self._begin(binding, begun(binding, owed, stream_first))
+
+    def _was_recreated(self, binding: Binding) -> bool:
+        """Return whether the source has found a stream that is newer than the last mirrored message (O1501).
+
+        That stream has not lost the mirrored messages, and its consumers must not receive them a second time.
+        """
+        created_ns = recreations_of(self.channel.extension_state, self.stream).created_ns
+        last = stored_message(self.shared.port.store, self.channel, binding.reversed_at - 1)
+        return 0 < timestamp_ns(last) < created_ns
+
+    async def _former_binding(self, info: Info, *, is_first: bool) -> Binding | None:
+        """Return the binding of a mirror that wrote, or was about to write, to the stream and has not been ended."""
+        channel, stream, binding = self.channel, self.stream, binding_of(self.channel)
+        if binding is not None and (binding.reversed_at or binding.stream not in ("", stream)):
+            return None
+        if binding is None and not (is_first and channel.last_seq):  # a mirror below feature level 4 leaves none
+            return None
+        if binding is None or not binding.stream:
+            if not await self._is_own(info, was_mirrored=binding is not None):
+                return None
+            binding = replace(binding or Binding(origin=channel.first_seq), stream=stream)
+        if binding.is_new:
+            binding = replace(binding, offset=await self._first_offset(info), is_new=False)
+        return await past_copies(self.shared.jetstream, info, channel, binding)
+
+    async def _first_offset(self, info: Info) -> int:
+        """Return the offset of a channel whose binding says that it has mirrored nothing.
+
+        A deleted channel's mirror then wrote all mirrored messages, unless the binding is from an earlier backup.
+        """
+        port = self.shared.port
+        channel = ChannelView(self.channel.last_seq, self._timestamp_of, 0, restored_ns=port.state.restored_ns)
+        stream = view_of(self.shared, info, self.channel, 0)
+        offset = await until_loaded(port.shell, partial(restored_offset, stream, channel))
+        return await _kept_to(self.shared.jetstream, info, state_of(info).last, 0) if offset is None else offset
+
+    def _timestamp_of(self, seq: int) -> int:
+        return timestamp_ns(stored_message(self.shared.port.store, self.channel, seq))
+
+    async def _is_own(self, info: Info, *, was_mirrored: bool) -> bool:
+        """Return whether the stream is the channel's mirror stream, although no binding names it."""
+        if state_of(info).owner not in ("", self.shared.port.options.cluster_id):
+            return False
+        if owner := channel_of(info["config"]):
+            return owner == self.channel.name
+        if was_mirrored and self.stream in names.candidates(self.channel.name):
+            return True
+        oldest = await probe(self.shared.jetstream, self.stream, 1)
+        is_own = partial(is_mirrored_from, self.shared.port.store, self.channel, self.stream, needs_binding=False)
+        return oldest is not None and await read_loaded(self.shared.port.shell, partial(is_own, oldest))
+
+    async def _mirrored_end(self, info: Info, binding: Binding) -> tuple[int, bool]:
+        """Return the first channel sequence after the mirrored ones, and whether the stream has nothing after those."""
+        stream = view_of(self.shared, info, self.channel, binding.offset)
+        saved = self._checkpoint()
+        last, backup_ns = self.channel.last_seq, self.shared.port.state.restored_ns
+        is_known = saved.HasField("confirmed") or (binding_of(self.channel) or binding).is_new
+        written = saved.confirmed if is_known else last  # a removed message may be an application's
+        channel = ChannelView(last, self._timestamp_of, written, 0, saved.floors.items(), backup_ns)
+        resumed = await until_loaded(self.shared.port.shell, partial(resume, binding, stream, channel))
+        end = resumed.blocked_at or stream.last_seq + 1 - resumed.offset
+        is_writable = not resumed.blocked_at and resumed.offset == binding.offset
+        return max(end, binding.start, binding.origin - binding.offset), is_writable
+
+    def _checkpoint(self) -> Checkpoint:
+        return Checkpoint.FromString(self.channel.extension_state.get(CHECKPOINT_KEY, b""))
+
+    async def _commit(self, binding: Binding) -> None:
+        if binding != binding_of(self.channel):
+            await self.shared.record(self.channel.channel_id, BINDING_KEY, binding.encode())
+
+    async def _begin(self, binding: Binding, crossing: Crossing) -> None:
+        """Commit the reversed binding and its crossing in one log entry."""
+        self.shared.port.propose(SetExtensionState(self.channel.channel_id, CROSSING_KEY, crossing.encode()))
+        await self.shared.record(self.channel.channel_id, BINDING_KEY, binding.encode())
+
+
+async def _kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> int:
+    """Return the stream sequence up to which the messages survive that were mirrored up to `end` by `time_ns`.
+
+    It is below `end` if JetStream has lost the last ones, even if other publishers have reused their sequences.
+    """
+    stream, state = info["config"]["name"], state_of(info)
+
+    def is_old(message: StreamMessage) -> bool:
+        return message.timestamp_ns <= time_ns or stamp_of(message.headers).sequence is not None
+
+    if (last := await probe(jetstream, stream, min(end, state.last))) is None or is_old(last):
+        return min(end, state.last)
+    return min(end, max((await find_boundary(jetstream, stream, state, is_old))[0][0], state.removed_to))
+
+
+async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains:
+    """Return `remains`, a deleted channel's record of losses, plus mirrored messages that the stream has since lost."""
+    result, offset = copy(remains), remains.offset
+    if remains.end and remains.stream == info["config"]["name"]:
+        kept = await _kept_to(jetstream, info, remains.end, remains.time_ns)
+        result.end = 0
+        if kept < remains.end and (kept or state_of(info).created_ns < remains.time_ns):
+            logger.warning(
+                'Stream "%s" has lost its messages %d to %d, which were from a deleted channel',
+                remains.stream, kept + 1, remains.end,
+            )  # fmt: skip
+            result.lost += remains.end - kept
+
+            # Messages before `start` had another offset. Their channel sequences are unknown, so they are only counted.
+            first = max(kept + 1 - offset, remains.start, 1)
+            last = remains.end - offset
+            if first <= last:
+                result.lost_ranges.extend((first, last))
+    return result
+
+
+def is_mirrored_from(
+    store: Store, channel: Channel, stream: str, message: StreamMessage, *, needs_binding: bool
+) -> bool:
+    """Return whether a mirror of `channel`, or of a deleted channel of that name, wrote `message` to `stream`.
+
+    Headers alone are no proof, because the mirrors of other channels and clusters write the same ones. With
+    `needs_binding`, the result is False unless the channel's binding names `stream`.
+    """
+    if b"Stan-Sequence" not in message.headers or (stamp := stamp_of(message.headers)).sequence is None:
+        return False
+    binding = binding_of(channel) or Binding()
+    if not (is_bound := binding.stream == stream):
+        binding = Binding()  # a mirror that ran below feature level 4 left none, and had no offset
+    if message.sequence < binding.start + binding.offset:
+        return True
+    if (needs_binding and not is_bound) or not message.sequence - binding.offset == stamp.sequence <= channel.last_seq:
+        return False
+    if stamp.timestamp_ns and (stored := stored_message(store, channel, stamp.sequence)):
+        return timestamp_ns(stored) == stamp.timestamp_ns
+    if 0 < binding.reversed_at <= stamp.sequence:
+        return False  # the channel was restored, and has reused the sequence
+    return is_bound or message.subject.endswith(channel.name.encode())
+
+
+def reopened(binding: Binding, channel: Channel) -> Binding:
+    """Return `binding` switched back to mirroring. Unmirrored ranges that can still be written are no longer losses."""
+    copied_to = position_in(channel.extension_state, binding.stream).copied_to
+    unmirrored = tuple(span for span in binding.unmirrored if span[1] <= copied_to)
+    return replace(binding, reversed_at=0, unmirrored=unmirrored)
+
+
+async def past_copies(jetstream: JetStream, info: Info, channel: Channel, binding: Binding) -> Binding:
+    """Return `binding` with an offset that skips what a source has copied since the mirror last ran.
+
+    If the stream was recreated, those messages are not skipped. Raises JetStreamError.
+    """
+    stream = info["config"]["name"]
+    position = position_in(channel.extension_state, stream)
+    if position.copied_to <= binding.copied_to:
+        return binding
+    crossing, copied_before = crossing_of(channel), binding.copied_to
+    binding, state = replace(binding, copied_to=position.copied_to), state_of(info)
+    has_newer = max(state.created_ns, state.last_ns) > position.newest_ns
+    if has_newer and await stream_view.has_reused_sequences(jetstream, position, state):
+        if state.created_ns > position.newest_ns:
+            return binding
+        kept = await _kept_to(jetstream, info, position.passed, position.newest_ns)
+        if crossing and crossing.channel_last > copied_before and kept < crossing.stream_last:
+            binding = crossing.with_owed(binding)  # JetStream has lost appended copies, which no mirror writes again
+        if binding.stream == stream:
+            binding = _with_lost_end(binding, kept, min(position.passed, position.copied_to + binding.offset))
+        position = replace(position, passed=kept)
+    offset, start = position.passed - position.copied_to, position.copied_to + 1
+    origin = min(binding.origin, position.passed + 1)
+    binding = replace(binding, offset=offset, start=start, origin=origin, blocked_at=0)
+    return replace(binding, stream=stream, is_new=False)
+
+
+def _with_lost_end(binding: Binding, kept: int, end: int) -> Binding:
+    """Return `binding` with the stream sequences after `kept`, up to `end`, as losses (O738).
+
+    They can include mirrored messages, which a mirror that continues after the source's copies does not write again.
+    """
+    first = max(kept + 1, binding.start + binding.offset)
+    if first > end:
+        return binding
+    return with_losses_unmirrored(binding.with_loss(first, end), first)
+
+
+def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
+    """Return the error of a blocked mirror. A removal is the last advice, since JetStream acknowledged the message."""
+    which, them = (f"messages {first} to {seq} do", "them") if first < seq else (f"message {seq} does", "it")
+    return (
+        f"stream {which} not match the channel: another publisher wrote {them}. "
+        f"Run `stan-admin jetstream move-publishers {shlex.quote(channel.name)}`, which gives each side the messages "
+        "that it lacks, and makes the channel refuse publishes. If its publishers are not moving to JetStream yet, "
+        "stop the other publisher first, and afterwards repeat the command with --back. "
+        f"Only if nobody needs the stream's last message, remove it instead (nats stream rmm {stream} {seq}), "
+        "and mirroring will continue after it"
+    )

@@ -1,0 +1,1 @@
+"""Moves a durable to a JetStream consumer, and back."""

@@ -1,0 +1,1 @@
+"""Copies a channel to its stream."""

@@ -1,0 +1,1 @@
+"""Handles the data API's requests for the bridge."""

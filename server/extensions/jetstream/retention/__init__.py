@@ -1,0 +1,1 @@
+"""Decides when a stream is purged, and when a work queue releases the jobs of a moved durable."""

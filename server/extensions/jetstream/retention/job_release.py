@@ -1,0 +1,81 @@
+"""Decides which jobs the consumer of a work queue's moved durable has finished (O1620). Pure.
+
+The channel keeps a job until then. It thereby refuses publishes when it is full, and has a copy if the stream fails.
+"""
+
+from typing import Final, NamedTuple
+
+from server.broker.channels import MovedHold
+from server.extensions.jetstream.client.api import time_ns
+from server.extensions.jetstream.client.streams import Info
+from server.extensions.jetstream.consumers.checks import first_needed
+from server.extensions.jetstream.copying.stream_view import state_of
+from server.extensions.jetstream.records.alignment import Alignment
+from server.extensions.jetstream.retention.missing_jobs import before_losses
+from store.entries.operations import MoveMark
+
+
+class StreamReading(NamedTuple):
+    """What one visit has read, in this order."""
+
+    alignment: Alignment
+    consumers: dict[MoveMark, Info | None]
+    """The consumer of each moved durable that holds messages. None if it is missing or may skip some."""
+    stream: Info
+    restored_to: int = 0
+    """The channel's last message that comes from a backup. This server may have purged those since (O1623)."""
+
+
+class JobProgress(NamedTuple):
+    """What is known about one moved durable. The sequences are the channel's."""
+
+    finished_to: int = 0
+    hold: MovedHold = MovedHold("unfinished")
+    """Why the next job is held."""
+    removed: range = range(0)
+    """The jobs that the consumer has passed, but of which somebody else has removed some from the stream."""
+    created: str = ""
+    """The consumer's creation time when it last finished jobs, or "" if it has finished none under this leader."""
+
+
+UNKNOWN: Final = JobProgress()
+
+
+def progress_after(before: JobProgress, mark: MoveMark, reading: StreamReading, first_stored: int) -> JobProgress:
+    """Return a durable's progress after a visit. `first_stored` is the channel's first sequence."""
+    alignment, consumer, stream = reading.alignment, reading.consumers[mark], reading.stream
+    unchanged = JobProgress(before.finished_to, created=before.created)
+    oldest = max(before.finished_to + 1, first_stored)
+
+    # A consumer also passes the jobs that the stream has never had, or has lost.
+    if alignment.position is not None and alignment.offset < mark.offset:  # nothing records which jobs those are
+        return unchanged._replace(hold=MovedHold("no_mirror"))
+    intact_to = before_losses(alignment.last, alignment.binding, mark, first_stored)
+    if intact_to < oldest <= alignment.last:
+        return unchanged._replace(hold=MovedHold("not_in_stream"))
+
+    state = state_of(stream)
+    if consumer is None or not alignment.fits(state, time_ns(stream["state"]["first_ts"])):
+        return unchanged
+    passed_to = min(alignment.passed_to(first_needed(consumer), mark), intact_to)
+    if passed_to < oldest:
+        return unchanged._replace(hold=_waiting_for(consumer))
+
+    # This server purges only what the channel no longer has, so somebody else has removed any other job.
+    job = max(oldest, reading.restored_to + 1, mark.accepted_to + 1, mark.stream_seq - mark.offset)
+    is_removed = job <= passed_to and alignment.in_stream(job, mark.offset) <= state.removed_to
+    # With `interest` retention, JetStream itself removes the finished jobs, but all others with a deleted consumer.
+    removes_finished = stream["config"]["retention"] != "limits" and before.created in ("", consumer["created"])
+    if is_removed and not removes_finished:
+        return JobProgress(job - 1, MovedHold("removed"), range(job, passed_to + 1), before.created)
+    return JobProgress(passed_to, created=consumer["created"])
+
+
+def _waiting_for(consumer: Info) -> MovedHold:
+    if not consumer["num_ack_pending"]:
+        return MovedHold("unfinished")
+
+    # JetStream takes an ack from any client, and finds the delivery by its sequences alone.
+    delivery = consumer["ack_floor"]["consumer_seq"] + 1
+    subject = f"$JS.ACK.{consumer['stream_name']}.{consumer['name']}.1.{first_needed(consumer)}.{delivery}.0.0"
+    return MovedHold("failing" if consumer["num_redelivered"] else "unfinished", subject)

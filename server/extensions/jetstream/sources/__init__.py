@@ -1,0 +1,1 @@
+"""Copies a stream to its channel."""

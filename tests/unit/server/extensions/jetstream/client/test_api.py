@@ -1,0 +1,49 @@
+"""JetStream API requests, with a real NATS server. See also tests/integration/jetstream/test_jetstream.py."""
+
+import asyncio
+
+import pytest
+
+from server.extensions.jetstream.client import api
+from server.extensions.jetstream.client.api import JetStream, JetStreamError
+from server.nats.dial import Security
+from server.nats.link import Link
+from tests.support.network.nats_process import NatsProcess
+
+pytestmark = pytest.mark.slow  # a pause of a process can exceed the timeouts for connecting and for a request
+
+
+@pytest.mark.asyncio
+async def test_request_made_before_the_connect_is_sent_once_connected() -> None:
+    with NatsProcess() as nats:
+        link = Link(name="test", servers=[nats.url], security=Security(), on_closed=None)
+
+        def answer(_payload: bytes, reply: bytes) -> None:
+            link.publish(reply, b'{"type": "info"}')
+
+        link.listen("$JS.API.INFO", answer)
+        question = asyncio.create_task(JetStream(link).request("INFO"))
+        await asyncio.sleep(0)
+        try:
+            await link.connect()
+            assert await question == {"type": "info"}
+        finally:
+            await link.close()
+
+
+@pytest.mark.spec("O624")
+@pytest.mark.asyncio
+async def test_request_timeout_error_suggests_that_jetstream_is_disabled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A disabled JetStream normally causes a no-responders error, but a timeout if a client subscribes to `>`."""
+    monkeypatch.setattr(api, "REQUEST_TIMEOUT_S", 0.05)
+    with NatsProcess() as nats:
+        link = Link(name="test", servers=[nats.url], security=Security(), on_closed=None)
+        link.listen(">", lambda _payload, _reply: None)
+        await link.connect()
+        try:
+            with pytest.raises(JetStreamError, match="it may be disabled"):
+                await JetStream(link).request("INFO")
+        finally:
+            await link.close()
