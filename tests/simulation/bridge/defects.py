@@ -12,7 +12,7 @@ from server.extensions.jetstream.directions.appending import StreamAppender
 from server.extensions.jetstream.directions.crossing_room import Capacity
 from server.extensions.jetstream.durables.backlog_comparison import Differences
 from server.extensions.jetstream.durables.move import DurableMove
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.records.alignment import Alignment
 from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.sources import position_channel, source
@@ -41,7 +41,7 @@ async def _find_no_difference(*_arguments: object) -> Differences:
 DEFECTS |= {
     "inactive_mirror": Defect(
         "an unfinished copy does not count as activity",
-        lambda: [(Mirrors, "is_behind", ChannelBridge.is_behind)],
+        lambda: [(Bridge, "is_behind", ChannelBridge.is_behind)],
         "outage_beyond_max_inactivity",
         ("inactivity",),
     ),
@@ -53,7 +53,7 @@ DEFECTS |= {
     ),
     "unrecorded_deletion": Defect(
         "a deletion does not record what the stream lacks",
-        lambda: [(Mirrors, "deleting", ChannelBridge.deleting)],
+        lambda: [(Bridge, "deleting", ChannelBridge.deleting)],
         "deletion_ahead_of_the_mirror",
         ("unreported",),
     ),
@@ -83,7 +83,7 @@ DEFECTS |= {
     ),
     "unidentified_stream": Defect(
         "a channel move compares only the text of the settings",
-        lambda: [(Mirrors, "identity_of", ChannelBridge.identity_of)],
+        lambda: [(Bridge, "identity_of", ChannelBridge.identity_of)],
         "move_to_another_jetstream",
         ("misrouted",),
     ),
@@ -125,7 +125,7 @@ DEFECTS |= {
     ),
     "release_at_the_copy": Defect(
         "a work queue releases a moved durable's jobs as soon as the stream has them",
-        lambda: [(Mirrors, "finished_to", lambda _mirrors, channel, _mark: channel.last_seq)],
+        lambda: [(Bridge, "finished_to", lambda _bridge, channel, _mark: channel.last_seq)],
         "slow_worker_behind_a_mirror",
         ("released",),
     ),

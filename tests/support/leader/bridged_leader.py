@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from server.config.jetstream import JetStreamOptions
-from server.extensions.jetstream.leadership.bridge import JetStreamConnection, Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge, JetStreamConnection
 from server.nats.dial import Security
 from server.node.extensions import build_extensions
 from tests.support.leader import harness as leader_harness
@@ -27,7 +27,7 @@ def leader(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> I
         assert connection.observers == []
 
 
-def extension(leader: Leader) -> Mirrors:
-    (mirrors,) = leader.leadership.components.extensions
-    assert isinstance(mirrors, Mirrors)
-    return mirrors
+def extension(leader: Leader) -> Bridge:
+    (bridge,) = leader.leadership.components.extensions
+    assert isinstance(bridge, Bridge)
+    return bridge

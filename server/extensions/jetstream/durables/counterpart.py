@@ -8,7 +8,7 @@ from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream
 from server.extensions.jetstream.client.reading import StreamMessage
 from server.extensions.jetstream.durables.source_match import SourceMatch
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.mirrors.comparison import finding_of
 from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.extensions.jetstream.records.crossing import union
@@ -67,11 +67,11 @@ class Counterpart(Protocol):
         """
 
 
-def counterpart_of(mirrors: Mirrors, channel: Channel) -> Counterpart:
+def counterpart_of(bridge: Bridge, channel: Channel) -> Counterpart:
     """Return the channel's counterpart, or raise RequestError."""
-    if channel.name in mirrors.port.feeds:
-        return SourceMatch(mirrors.port, mirrors.jetstream, mirrors.source_of(channel), channel)
-    return _Mirrored(mirrors.jetstream, mirrors.mirror_of(channel), channel)
+    if channel.name in bridge.port.feeds:
+        return SourceMatch(bridge.port, bridge.jetstream, bridge.source_of(channel), channel)
+    return _Mirrored(bridge.jetstream, bridge.mirror_of(channel), channel)
 
 
 class _Mirrored:

@@ -46,7 +46,7 @@ from server.extensions.jetstream.durables.counterpart import counterpart_of
 from server.extensions.jetstream.durables.names_in_use import names_in_use
 from server.extensions.jetstream.durables.recreation import first_reused, recreated_position
 from server.extensions.jetstream.durables.source_match import SourceMatch
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.records.crossed_positions import crossing_with
 from server.extensions.jetstream.retention.missing_jobs import surplus_behind_source
 from server.extensions.jetstream.retention.purging import TRIMMED_KEY
@@ -82,16 +82,16 @@ class DurableMove:
     While it compares the backlog with the stream, it calls `report` with the done and total counts.
     """
 
-    def __init__(self, mirrors: Mirrors, request: MoveDurable | PlanDurableMove, report: Report) -> None:
+    def __init__(self, bridge: Bridge, request: MoveDurable | PlanDurableMove, report: Report) -> None:
         if request.consumer is not None and not is_jetstream_name(request.consumer):
             raise InvalidValueError("consumer", request.consumer, JETSTREAM_NAME_ALLOWED)
         if request.adopt and request.replace:
             raise InvalidValueError("replace", request.replace, "false, because adopt is set")
         if request.deliver_group is not None and request.deliver_subject is None:
             raise InvalidValueError("deliver_group", request.deliver_group, "none without a deliver subject")
-        self._mirrors = mirrors
-        self._port = port = mirrors.port
-        self._jetstream = mirrors.jetstream
+        self._bridge = bridge
+        self._port = port = bridge.port
+        self._jetstream = bridge.jetstream
         self._request = request
         self._report = report
         self._is_dry_run = isinstance(request, PlanDurableMove)
@@ -99,7 +99,7 @@ class DurableMove:
         """Whether the reply must be sent within seconds, however long the backlog is."""
         self._channel = port.admin.channel(request.channel)
         self._usage = _usage(self._offline_durable())
-        self._counterpart = counterpart_of(mirrors, self._channel)
+        self._counterpart = counterpart_of(bridge, self._channel)
         self._is_committed = False
         """Whether this move has committed a log entry."""
 
@@ -111,7 +111,7 @@ class DurableMove:
             plan = await self._move_or_repeat()
         except _OutcomeUnknownError as error:
             return error.refusal
-        self._mirrors.moved_consumers.found(self._request.id)
+        self._bridge.moved_consumers.found(self._request.id)
         info = ConsumerInfo(**plan.model_dump(include=set(ConsumerInfo.model_fields)))
         if info.given_up:
             logger.warning(
@@ -138,7 +138,7 @@ class DurableMove:
         before = await stream_info(self._jetstream, counterpart.stream)
         whole = DurablePosition.of(self._durable(), counterpart.offset)
         origin = DurableIdentity.of(self._port.options.cluster_id, request.channel, self._durable())
-        taken, namesakes = await names_in_use(self._mirrors, self._channel, before, origin.default_name())
+        taken, namesakes = await names_in_use(self._bridge, self._channel, before, origin.default_name())
         if request.consumer is None and len(namesakes) > 1:
             raise ServerError(same_name_error(origin.default_name(), sorted(namesakes, key=str)))
         consumers = await list_other_consumers(self._jetstream, counterpart.stream, taken)
@@ -301,7 +301,7 @@ class DurableMove:
 
         existing = await read_consumer(self._jetstream, mark.stream, mark.consumer)
         consumers = {mark.consumer: existing} if existing else {}
-        removed = self._mirrors.visits.progress(self._channel, mark).removed if request.accept_loss else range(0)
+        removed = self._bridge.visits.progress(self._channel, mark).removed if request.accept_loss else range(0)
         accepted_to = max(mark.accepted_to, self._accepted_to(), removed.stop - 1)
         updated = replace(mark, keeps_jobs=True, accepted_to=accepted_to)
         if mark.consumer in consumers and is_finished(consumers[mark.consumer]):
@@ -319,7 +319,7 @@ class DurableMove:
         return plan
 
     def _check_settings(self, mark: MoveMark, consumer: Info, stream: Info) -> None:
-        if setting := self._mirrors.moved_consumers.skipping_setting(self._channel, mark, consumer, stream):
+        if setting := self._bridge.moved_consumers.skipping_setting(self._channel, mark, consumer, stream):
             raise ServerError(
                 f"consumer {quote(mark.consumer)} of stream {quote(mark.stream)} may skip messages, because it has"
                 f" {setting}: stop its application and make it bind to the consumer by name, then delete the consumer,"
@@ -417,7 +417,7 @@ class DurableMove:
         return info
 
     def _require_guarantees(self, stream: Info, consumer: Info | None, *refusals: str) -> None:
-        found = self._mirrors.differences(self._channel.name, stream["config"], consumer and consumer["config"])
+        found = self._bridge.differences(self._channel.name, stream["config"], consumer and consumer["config"])
         require_accepted(found, *refusals, accept_loss=self._request.accept_loss)
 
     async def _unchanged_stream(self, before: Info, position: DurablePosition) -> Info:

@@ -28,7 +28,7 @@ from server.extensions.jetstream.consumers.plans import (
 from server.extensions.jetstream.copying.stream_view import state_of
 from server.extensions.jetstream.durables.counterpart import Counterpart, counterpart_of
 from server.extensions.jetstream.durables.names_in_use import names_in_use
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.records.binding import Binding, binding_of
 from server.extensions.jetstream.records.crossed_positions import crossing_with, passed_in_channel
 from server.extensions.jetstream.records.position import position_in
@@ -47,15 +47,13 @@ HINT_TIMEOUT_S: Final = 3.0
 _HAS_MORE: Final = "it may still have to deliver messages that the channel lacks"
 
 
-async def roll_back(
-    mirrors: Mirrors, move_lock: asyncio.Lock, request: FindConsumerPosition | MoveDurableBack
-) -> object:
+async def roll_back(bridge: Bridge, move_lock: asyncio.Lock, request: FindConsumerPosition | MoveDurableBack) -> object:
     """Carry out or preview a rollback, and return the reply. Raises ServerError."""
-    rollback = Rollback(mirrors.port, request)
+    rollback = Rollback(bridge.port, request)
     timeout_s = NEEDED_TIMEOUT_S if rollback.needs_consumer else HINT_TIMEOUT_S
     try:
         async with asyncio.timeout(timeout_s):
-            floor = await _read_floor(mirrors, rollback, request)
+            floor = await _read_floor(bridge, rollback, request)
     except TimeoutError:
         problem = f"JetStream did not respond within {timeout_s:.0f} s: it may be electing a leader"
         floor = ConsumerFloor(problem=problem, deletes=True)
@@ -67,14 +65,14 @@ async def roll_back(
     if request.force or (isinstance(request, MoveDurableBack) and not request.delete):
         floor = floor._replace(deletes=False)
 
-    if isinstance(source := mirrors.running(rollback.channel), Source) and not request.force:
+    if isinstance(source := bridge.running(rollback.channel), Source) and not request.force:
         source.require_active()
     if rollback.mark is None and rollback.wanted is not None and floor.problem and not (is_change or floor.is_absent):
         raise ServerError(f"cannot read the position of consumer {quote(rollback.wanted)}: {floor.problem}")
-    result: object = await mirrors.port.shell.wait(partial(rollback.finish, floor))
+    result: object = await bridge.port.shell.wait(partial(rollback.finish, floor))
     if not (is_change and floor.deletes) or isinstance(result, Refusal):
         return result
-    if problem := floor.problem or await _delete(mirrors, move_lock, rollback, floor):
+    if problem := floor.problem or await _delete(bridge, move_lock, rollback, floor):
         raise ServerError(
             f"the durable has moved back and can be used, but its consumer may be left ({problem}): run the command"
             " again to delete it, or with --force to keep it"
@@ -82,12 +80,12 @@ async def roll_back(
     return result
 
 
-async def _delete(mirrors: Mirrors, move_lock: asyncio.Lock, rollback: Rollback, floor: ConsumerFloor) -> str:
+async def _delete(bridge: Bridge, move_lock: asyncio.Lock, rollback: Rollback, floor: ConsumerFloor) -> str:
     """Delete the consumer of an unmarked durable. Return the reason if that fails."""
-    jetstream = mirrors.jetstream
+    jetstream = bridge.jetstream
     try:
         async with asyncio.timeout(HINT_TIMEOUT_S), move_lock:
-            names = await names_in_use(mirrors, rollback.channel, await stream_info(jetstream, floor.stream))
+            names = await names_in_use(bridge, rollback.channel, await stream_info(jetstream, floor.stream))
             if floor.consumer in names.taken:
                 return "another move has taken it"
             await if_found(jetstream.request(f"CONSUMER.DELETE.{floor.stream}.{floor.consumer}"), CONSUMER_NOT_FOUND)
@@ -99,17 +97,17 @@ async def _delete(mirrors: Mirrors, move_lock: asyncio.Lock, rollback: Rollback,
 
 
 async def _read_floor(
-    mirrors: Mirrors, rollback: Rollback, request: FindConsumerPosition | MoveDurableBack
+    bridge: Bridge, rollback: Rollback, request: FindConsumerPosition | MoveDurableBack
 ) -> ConsumerFloor:
-    mark, channel, jetstream = rollback.mark, rollback.channel, mirrors.jetstream
-    counterpart = counterpart_of(mirrors, channel)
+    mark, channel, jetstream = rollback.mark, rollback.channel, bridge.jetstream
+    counterpart = counterpart_of(bridge, channel)
     await counterpart.locate()
     stream = counterpart.stream
     if mark is not None and mark.stream != stream:
         problem = f"the channel no longer has a mirror to or a source from stream {quote(mark.stream)}"
         return ConsumerFloor(problem=problem)
 
-    origin = DurableIdentity.of(mirrors.port.options.cluster_id, channel.name, rollback.durable)
+    origin = DurableIdentity.of(bridge.port.options.cluster_id, channel.name, rollback.durable)
     name = rollback.wanted if mark is None else mark.consumer
     if name is None:
         consumer = furthest_behind(await list_consumers(jetstream, stream), origin)
@@ -140,8 +138,8 @@ async def _read_floor(
     info = await stream_info(jetstream, stream)
     stream_first = _in_channel(state_of(info).removed_to + 1, counterpart, rollback)
     floor = ConsumerFloor(stream, name, next_seq, stream_first=stream_first)
-    kept = _reason_to_keep(consumer, origin, floor, rollback, mirrors.port.first_unexpired(channel))
-    if mark is None and name in (await names_in_use(mirrors, channel, info)).taken:
+    kept = _reason_to_keep(consumer, origin, floor, rollback, bridge.port.first_unexpired(channel))
+    if mark is None and name in (await names_in_use(bridge, channel, info)).taken:
         kept = "another durable has moved to it"
     return floor._replace(deletes=not kept, kept=kept)
 

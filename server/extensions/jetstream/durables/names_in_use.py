@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from server.broker.requests.administration import Durable
 from server.extensions.durable_position import offline_since_ns
 from server.extensions.jetstream.client.streams import Info, channel_of
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.protocol.namesakes import Namesake
 from store.machine.state import Channel, QueueGroup
 
@@ -22,15 +22,15 @@ class NamesInUse(NamedTuple):
     """The unmarked durables whose consumers would get the name that was asked for."""
 
 
-async def names_in_use(mirrors: Mirrors, channel: Channel, stream: Info, name: str = "") -> NamesInUse:
+async def names_in_use(bridge: Bridge, channel: Channel, stream: Info, name: str = "") -> NamesInUse:
     """Search the durables of all channels that may share `stream`: one with a mirror, and any with a source."""
-    port, stream_name = mirrors.port, stream["config"]["name"]
+    port, stream_name = bridge.port, stream["config"]["name"]
     state, found = port.state, NamesInUse(set(), [])
 
     def steps() -> Iterator[None]:
         for one in filter(None, map(state.channels.get, {channel.name, channel_of(stream["config"]), *port.feeds})):
             yield
-            runner = mirrors.running(one)
+            runner = bridge.running(one)
             is_sharing = runner is not None and runner.stream == stream_name
             for index, key in enumerate((*one.subscription_ids, *one.group_ids)):
                 if not index % DURABLES_PER_STEP:

@@ -108,7 +108,7 @@ class _Deleted:
             self.remains.end = 0
 
 
-class Mirrors(Extension, FormerMirrors):
+class Bridge(Extension, FormerMirrors):
     """Runs the mirrors (channel to stream) and the sources (stream to channel) for one leadership."""
 
     def __init__(self, port: BrokerPort, connection: JetStreamConnection) -> None:

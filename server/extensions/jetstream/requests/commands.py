@@ -9,7 +9,7 @@ from typing import Any, Final
 from server.errors import RequestError, ServerError
 from server.extensions.jetstream.durables.move import DurableMove
 from server.extensions.jetstream.durables.move_back import roll_back
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.requests.handover import hand_over
 from server.extensions.jetstream.requests.publisher_moves import PublisherMoves
 from server.extensions.jetstream.requests.reports import BridgeReports
@@ -40,19 +40,19 @@ class _Job:
         self.progress = requests.ComparisonProgress(done=done, total=total)
 
 
-async def _plan(mirrors: Mirrors, request: requests.PlanDurableMove, report: Callable[[int, int], None]) -> object:
-    return await DurableMove(mirrors, request, report).preview()
+async def _plan(bridge: Bridge, request: requests.PlanDurableMove, report: Callable[[int, int], None]) -> object:
+    return await DurableMove(bridge, request, report).preview()
 
 
-def handlers(mirrors: Mirrors) -> Handlers:
-    port, reports, verification, move_lock = mirrors.port, BridgeReports(mirrors), Verification(mirrors), asyncio.Lock()
-    publisher_moves = PublisherMoves(mirrors)
+def handlers(bridge: Bridge) -> Handlers:
+    port, reports, verification, move_lock = bridge.port, BridgeReports(bridge), Verification(bridge), asyncio.Lock()
+    publisher_moves = PublisherMoves(bridge)
     jobs: dict[str, _Job] = {}
 
     def handle(work: Callable[[Any], Awaitable[object]], request: Request[Any], done: Respond[object]) -> None:
         async def run() -> None:
             try:
-                await mirrors.complete()
+                await bridge.complete()
                 result = await work(request)
             except (ServerError, CorruptionError) as error:
                 result = refusal_of(error) if isinstance(error, RequestError) else Refusal(str(error))
@@ -75,18 +75,18 @@ def handlers(mirrors: Mirrors) -> Handlers:
 
     async def move(request: requests.MoveDurable, report: Callable[[int, int], None]) -> object:
         async with move_lock:
-            return await DurableMove(mirrors, request, report).run()
+            return await DurableMove(bridge, request, report).run()
 
     return {
         requests.ReadBridgeStatus: partial(handle, reports.page),
         requests.BeginComparison: partial(handle, verification.begin),
         requests.CompareMessages: partial(handle, verification.step),
-        requests.PlanDurableMove: partial(handle, partial(poll, partial(_plan, mirrors))),
+        requests.PlanDurableMove: partial(handle, partial(poll, partial(_plan, bridge))),
         requests.MoveDurable: partial(handle, partial(poll, move)),
-        requests.FindConsumerPosition: partial(handle, partial(roll_back, mirrors, move_lock)),
-        requests.MoveDurableBack: partial(handle, partial(roll_back, mirrors, move_lock)),
+        requests.FindConsumerPosition: partial(handle, partial(roll_back, bridge, move_lock)),
+        requests.MoveDurableBack: partial(handle, partial(roll_back, bridge, move_lock)),
         PlanPublishersMove: partial(handle, publisher_moves.plan),
         MovePublishers: partial(handle, publisher_moves.move),
-        PlanHandover: partial(handle, partial(hand_over, mirrors)),
-        HandOverStream: partial(handle, partial(hand_over, mirrors)),
+        PlanHandover: partial(handle, partial(hand_over, bridge)),
+        HandOverStream: partial(handle, partial(hand_over, bridge)),
     }

@@ -19,7 +19,7 @@ from server.extensions.jetstream.consumers.checks import first_needed, has_backl
 from server.extensions.jetstream.consumers.creation import list_consumers
 from server.extensions.jetstream.copying.guarantees import FINISHED_KEY, finished_settings, require_accepted
 from server.extensions.jetstream.directions import crossing_sizes
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.records.binding import binding_of
 from server.extensions.jetstream.sources.source import Source
 from server.extensions.port import BrokerPort
@@ -48,12 +48,12 @@ def settings_for(config: Info, limits: EffectiveLimits, earlier: Info, cap: int,
     return settings
 
 
-async def hand_over(mirrors: Mirrors, request: PlanHandover | HandOverStream) -> StreamHandover:
+async def hand_over(bridge: Bridge, request: PlanHandover | HandOverStream) -> StreamHandover:
     """Carry out or preview the handover of a channel's stream. Raises ServerError."""
-    port, jetstream = mirrors.port, mirrors.jetstream
+    port, jetstream = bridge.port, bridge.jetstream
     channel = port.admin.channel(request.channel)
-    mirrors.switches.require_here(channel)
-    runner, binding = mirrors.running(channel), binding_of(channel)
+    bridge.switches.require_here(channel)
+    runner, binding = bridge.running(channel), binding_of(channel)
     has_source = isinstance(runner, Source)
     is_ready = runner is not None and (has_source or port.receives_dead_letters(channel.name))
     if runner is None or not is_ready or runner.bridge_status().is_switching:
@@ -61,7 +61,7 @@ async def hand_over(mirrors: Mirrors, request: PlanHandover | HandOverStream) ->
 
     info = await stream_info(jetstream, runner.stream)
     config, limits = info["config"], port.configured_limits(channel.name)
-    require_accepted(mirrors.differences(channel.name, config), accept_loss=request.accept_loss)
+    require_accepted(bridge.differences(channel.name, config), accept_loss=request.accept_loss)
     reply = StreamHandover(channel=channel.name, stream=runner.stream, channel_max_bytes=limits.max_bytes)
     if binding is None or binding.stream != runner.stream:  # it may serve other channels and applications too
         reply.is_foreign = True
@@ -77,7 +77,7 @@ async def hand_over(mirrors: Mirrors, request: PlanHandover | HandOverStream) ->
     if reply.was_done:
         return reply
 
-    await _check_consumers(mirrors, info, result, limits)
+    await _check_consumers(bridge, info, result, limits)
     if isinstance(request, PlanHandover):
         return reply
 
@@ -105,7 +105,7 @@ async def record_settings(port: BrokerPort, channel: Channel, settings: Info) ->
             raise ServerError(f"{result.text}: run the command again")
 
 
-async def _check_consumers(mirrors: Mirrors, info: Info, result: Info, limits: EffectiveLimits) -> None:
+async def _check_consumers(bridge: Bridge, info: Info, result: Info, limits: EffectiveLimits) -> None:
     """Refuse to give a stream the configuration `result` if that would remove a message that is still needed.
 
     `--accept-loss` does not waive this, because it applies to all channels, and is meant for the listed losses.
@@ -116,7 +116,7 @@ async def _check_consumers(mirrors: Mirrors, info: Info, result: Info, limits: E
     if not (gets_interest or evicts):
         return
 
-    consumers = (await list_consumers(mirrors.jetstream, name)).values()
+    consumers = (await list_consumers(bridge.jetstream, name)).values()
     workers = sum(bool(one["config"].get("durable_name")) and receives_all(one, info) for one in consumers)
     if gets_interest and workers < (needed := max(len(limits.keep_for), 1)):
         raise ServerError(
@@ -128,7 +128,7 @@ async def _check_consumers(mirrors: Mirrors, info: Info, result: Info, limits: E
     if evicts and (slowest := min(filter(has_backlog, consumers), key=first_needed, default=None)):
         first = max(first_needed(slowest), state["first_seq"])
         count = state["last_seq"] + 1 - first
-        backlog = await crossing_sizes.stream_bytes(mirrors.jetstream, info, first, count)
+        backlog = await crossing_sizes.stream_bytes(bridge.jetstream, info, first, count)
         if backlog.most + count * RECORD_OVERHEAD_BYTES > result["max_bytes"]:
             raise ServerError(
                 f"a max_bytes of {result['max_bytes']} may remove messages that consumer {quote(slowest['name'])} has"

@@ -22,7 +22,7 @@ from server.extensions.jetstream.directions import crossing_room, crossing_sizes
 from server.extensions.jetstream.directions.crossing_backlogs import slowest_consumer
 from server.extensions.jetstream.directions.crossing_room import Chunk
 from server.extensions.jetstream.directions.displacement import displacement_refusal
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.extensions.jetstream.records.binding import SOURCED, Binding, binding_of, phase_of
 from server.extensions.jetstream.records.crossing import crossing_of
@@ -53,10 +53,10 @@ class _Exchange(NamedTuple):
 class PublisherMoves:
     """Switches channels on request. Its methods raise ServerError."""
 
-    def __init__(self, mirrors: Mirrors) -> None:
-        self._mirrors = mirrors
-        self._jetstream = mirrors.jetstream
-        self._port = mirrors.port
+    def __init__(self, bridge: Bridge) -> None:
+        self._bridge = bridge
+        self._jetstream = bridge.jetstream
+        self._port = bridge.port
 
     async def plan(self, request: PlanPublishersMove) -> PublishersMove:
         channel = self._find(request)
@@ -87,7 +87,7 @@ class PublisherMoves:
             await self._refresh(channel)
         else:
             await self._check_forward(channel, request)
-            await self._mirrors.switches.close(channel)
+            await self._bridge.switches.close(channel)
         await _wait_until(lambda: self._is_moved(channel) or not phase_of(channel))
         if not phase_of(channel):  # the caller would repeat the request, and so undo the other one
             raise ServerError("another command has moved the publishers back")
@@ -110,11 +110,11 @@ class PublisherMoves:
 
     async def _refresh(self, channel: Channel) -> None:
         """Make the status of a switched channel current, which also ends the backoff after an error."""
-        if (runner := self._mirrors.running(channel)) is not None:
+        if (runner := self._bridge.running(channel)) is not None:
             await briefly(runner.refresh(), WAIT_S)
 
     def _is_moved(self, channel: Channel) -> bool:
-        source = self._mirrors.running(channel)
+        source = self._bridge.running(channel)
         return isinstance(source, Source) and not source.is_in_doubt and not _is_crossing(channel)
 
     def _report(self, channel: Channel, *, back: bool) -> PublishersMove:
@@ -126,7 +126,7 @@ class PublisherMoves:
             phase=phase_of(channel).decode(),
             is_done=not phase_of(channel) if back else self._is_moved(channel),
         )
-        if (runner := self._mirrors.running(channel)) is None:  # after --force, no mirror need match the channel
+        if (runner := self._bridge.running(channel)) is None:  # after --force, no mirror need match the channel
             progress = {"direction": "to", "last_sequence": 0, "lag": None, "trouble": ""}
             move.lost = binding.status(channel.extension_state, channel.name, binding.stream, **progress).lost
             return move
@@ -149,10 +149,10 @@ class PublisherMoves:
     async def _check_forward(self, channel: Channel, request: _Request) -> _Exchange:
         """Refuse a switch that would leave the publishers with nowhere to publish, or that would lose messages."""
         port, name = self._port, channel.name
-        self._mirrors.switches.require_here(channel)
+        self._bridge.switches.require_here(channel)
         if port.receives_dead_letters(name):
             raise ServerError("it receives dead letters, and needs only its mirror")
-        if not isinstance(mirror := self._mirrors.running(channel), Mirror):
+        if not isinstance(mirror := self._bridge.running(channel), Mirror):
             raise ServerError(f"channel {quote(name)} is not mirrored: add it to jetstream.mirror, and restart")
 
         await _require_caught_up(mirror)
@@ -173,7 +173,7 @@ class PublisherMoves:
         if refusal := stream_refusal(info, crossing_room.appended_chunk(channel, info, owed + 1, mean)):
             raise ServerError(refusal)
         require_accepted(
-            self._mirrors.differences(name, info["config"]),
+            self._bridge.differences(name, info["config"]),
             await displacement_refusal(self._jetstream, channel),
             # An underestimate would evict messages here, while a lack of disk space only delays the exchange.
             crossing_room.limit_refusal(channel, port.limits_of(name), info, owed, unread, mean=mean_max),
@@ -198,12 +198,12 @@ class PublisherMoves:
         # A closed channel can get its source at any moment, and then needs the checks for that.
         while phase := phase_of(channel):
             await self._check_back(channel, force=force)
-            if await self._mirrors.switches.reopen(channel, may_stop_source=force or phase == SOURCED):
+            if await self._bridge.switches.reopen(channel, may_stop_source=force or phase == SOURCED):
                 return
 
     async def _check_back(self, channel: Channel, *, force: bool) -> None:
         """Refuse to reopen a channel whose mirror would be blocked at once, or would not run at all."""
-        self._mirrors.switches.require_here(channel)
+        self._bridge.switches.require_here(channel)
         if force or phase_of(channel) != SOURCED:
             return
         try:
@@ -214,12 +214,12 @@ class PublisherMoves:
             raise ServerError(f"{error}{risk}. {_FORCE}") from error
 
     async def _require_settled(self, channel: Channel) -> None:
-        if not self._mirrors.is_mirrored(channel.name):
+        if not self._bridge.is_mirrored(channel.name):
             raise ServerError(
                 f"no entry of jetstream.mirror matches channel {quote(channel.name)}, so its messages would no longer "
                 "reach the stream: add one, and restart"
             )
-        if not isinstance(source := self._mirrors.running(channel), Source):
+        if not isinstance(source := self._bridge.running(channel), Source):
             raise ServerError("the source is starting: run the command again")
         await briefly(source.refresh(), WAIT_S)
         source.require_active()

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Final
 
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.records.status import MirrorOrSource
 from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_requests import BridgeStatusPage, ReadBridgeStatus
@@ -37,10 +37,10 @@ TIMED_OUT: Final = f"not checked: JetStream did not respond within {CHECK_TIMEOU
 class BridgeReports:
     """Reports the status of the mirrors and sources of one leadership."""
 
-    def __init__(self, mirrors: Mirrors) -> None:
-        self.mirrors = mirrors
-        self.port = mirrors.port
-        self.link = mirrors.jetstream.link
+    def __init__(self, bridge: Bridge) -> None:
+        self.bridge = bridge
+        self.port = bridge.port
+        self.link = bridge.jetstream.link
 
     async def page(self, request: ReadBridgeStatus) -> BridgeStatusPage:
         """Check and return the mirrors and sources whose channels follow `request.after` by name."""
@@ -71,7 +71,7 @@ class BridgeReports:
 
         unmatched = dict.fromkeys(self.port.options.jetstream.mirror)
         entries = Sublist(unmatched)
-        for copy in self.mirrors.mirrors_and_sources():
+        for copy in self.bridge.mirrors_and_sources():
             name = copy.bridge_status().channel
             offer(name, copy)
             for entry in entries.entries_of(name):

@@ -15,7 +15,7 @@ from server.broker.loading import read_loaded, until_loaded
 from server.errors import RequestError, ServerError
 from server.extensions.jetstream.client.api import JetStreamError, briefly, stream_info
 from server.extensions.jetstream.client.reading import read_batches
-from server.extensions.jetstream.leadership.bridge import Mirrors
+from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.mirrors.comparison import Copy, Range, compare, complete, limits_exclude, merged
 from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.protocol.data_api import InvalidValueError, allowed_sequences, format_value
@@ -44,10 +44,10 @@ _CHANGED: Final = "the channel or its stream was deleted or moved during the com
 class Verification:
     """Compares channels with their streams. Its methods raise ServerError or CorruptionError."""
 
-    def __init__(self, mirrors: Mirrors) -> None:
-        self.mirrors = mirrors
-        self.port = mirrors.port
-        self.jetstream = mirrors.jetstream
+    def __init__(self, bridge: Bridge) -> None:
+        self.bridge = bridge
+        self.port = bridge.port
+        self.jetstream = bridge.jetstream
 
     async def begin(self, request: BeginComparison) -> ComparisonStart:
         channel, mirror = self._find(request.channel)
@@ -112,7 +112,7 @@ class Verification:
             text = f"channel {format_value(name)} has a source: only a mirrored channel can be compared with its stream"
             raise RequestError(text, field="channel", value=name)
         channel = self.port.admin.channel(name)
-        return channel, self.mirrors.mirror_of(channel)
+        return channel, self.bridge.mirror_of(channel)
 
     def _check_unchanged(self, request: CompareMessages, mirror: Mirror) -> None:
         channel = self.port.state.channels_by_id.get(request.id)

@@ -124,7 +124,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
         differences = Shared(port, bridge).differences
         bridge.watch = MovedConsumers(Shared(port, bridge), lambda _channel: bridge.stream)
         port.shell.start(bridge.watch.watch, "Checking moved durables", retry_s=None)
-        mirrors = SimpleNamespace(
+        extension = SimpleNamespace(
             port=port,
             jetstream=bridge,
             complete=bridge.refresh,
@@ -134,7 +134,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
             visits=SimpleNamespace(progress=lambda *_: UNKNOWN),
             differences=differences,
         )
-        return [DataApi(port, handlers(mirrors))]
+        return [DataApi(port, handlers(extension))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
     monkeypatch.setattr(backlog_comparison, "read_batches", Bridge.read_batches)

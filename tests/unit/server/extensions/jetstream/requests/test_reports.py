@@ -54,9 +54,9 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
     def build(port: Any) -> list[DataApi]:
         port.connect(ChannelBridge(), None)
-        mirrors = SimpleNamespace(port=port, jetstream=SimpleNamespace(link=bridge), complete=bridge.started.wait)
-        mirrors.mirrors_and_sources = lambda: bridge.copies
-        return [DataApi(port, handlers(mirrors))]
+        extension = SimpleNamespace(port=port, jetstream=SimpleNamespace(link=bridge), complete=bridge.started.wait)
+        extension.mirrors_and_sources = lambda: bridge.copies
+        return [DataApi(port, handlers(extension))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
     with leading(jetstream=JetStreamOptions(mirror=("m.*", "m.0001", "z.>"))) as bridge.leader:

@@ -64,8 +64,8 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bridge]:
 
     def build(port: Any) -> list[DataApi]:
         port.connect(ChannelBridge(), None)
-        mirrors = SimpleNamespace(port=port, jetstream=bridge, complete=bridge.refresh, mirror_of=lambda _: bridge)
-        return [DataApi(port, handlers(mirrors))]
+        extension = SimpleNamespace(port=port, jetstream=bridge, complete=bridge.refresh, mirror_of=lambda _: bridge)
+        return [DataApi(port, handlers(extension))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
     monkeypatch.setattr(verification, "read_batches", Bridge.read_batches)
