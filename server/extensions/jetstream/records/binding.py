@@ -16,6 +16,7 @@ from server.extensions.jetstream.records import mirror_pb2 as pb
 from server.extensions.jetstream.records.position import position_in
 from server.extensions.jetstream.records.status import BINDING_KEY, SHOWN_RANGES_MAX, Losses, count_of
 from server.protocol.bridge_status import BridgeStatus, Ranges
+from store.entries.stream_offset import HasOffset
 from store.machine.extension_state import KEPT_PREFIX, PUBLISHERS_KEY
 from store.machine.state import Channel
 
@@ -34,7 +35,7 @@ _SCALARS: Final = tuple(set(pb.Binding.DESCRIPTOR.fields_by_name) - {"lost", "lo
 
 
 @dataclass(frozen=True, slots=True)
-class Binding:
+class Binding(HasOffset):
     """Maps a channel's sequences to those of its stream. A mirror commits it before it writes any message."""
 
     stream: str = ""
