@@ -3,39 +3,35 @@
 When a stream becomes the source, the mirror may have been behind. It writes the remaining messages if the stream still
 ends with the channel's own. Otherwise a crossing begins (`crossing.py`), in which the source appends them. The binding
 records the result, so this happens once.
-When the stream becomes the mirror again, the mirror continues after the messages that the source has copied.
 """
 
 import logging
-import shlex
 from collections.abc import Awaitable, Callable
-from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 
 from server.broker.loading import read_loaded, until_loaded
 from server.errors import ServerError
 from server.extensions.jetstream.client import names
-from server.extensions.jetstream.client.api import JetStream, stream_info
+from server.extensions.jetstream.client.api import stream_info
 from server.extensions.jetstream.client.reading import StreamMessage, probe
 from server.extensions.jetstream.client.streams import Info, channel_of
-from server.extensions.jetstream.copying import stream_view
 from server.extensions.jetstream.copying.frames import stamp_of
+from server.extensions.jetstream.copying.lost_end import kept_to
 from server.extensions.jetstream.copying.resume import ChannelView, restored_offset, resume
 from server.extensions.jetstream.copying.runner import Shared
-from server.extensions.jetstream.copying.stream_view import find_boundary, state_of, stored_message, view_of
+from server.extensions.jetstream.copying.stream_view import state_of, stored_message, view_of
+from server.extensions.jetstream.mirrors.after_source import past_copies
 from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of, recreations_of
 from server.extensions.jetstream.records.crossing import (
     CROSSING_KEY,
     Crossing,
     begun,
-    crossing_of,
     current_crossing,
     union,
-    with_losses_unmirrored,
 )
-from server.extensions.jetstream.records.mirror_pb2 import Checkpoint, Remains
-from server.extensions.jetstream.records.position import SourcePosition, position_in
+from server.extensions.jetstream.records.mirror_pb2 import Checkpoint
+from server.extensions.jetstream.records.position import SourcePosition
 from server.extensions.jetstream.records.status import BINDING_KEY
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
@@ -95,7 +91,7 @@ class Reversal:
             return
         if await read_loaded(self.shared.port.shell, partial(self._was_recreated, binding)):
             return
-        kept = await _kept_to(self.shared.jetstream, info, end, max(position.newest_ns, self.channel.last_timestamp_ns))
+        kept = await kept_to(self.shared.jetstream, info, end, max(position.newest_ns, self.channel.last_timestamp_ns))
         if kept >= end:
             return
 
@@ -148,7 +144,7 @@ class Reversal:
         channel = ChannelView(self.channel.last_seq, self._timestamp_of, 0, restored_ns=port.state.restored_ns)
         stream = view_of(self.shared, info, self.channel, 0)
         offset = await until_loaded(port.shell, partial(restored_offset, stream, channel))
-        return await _kept_to(self.shared.jetstream, info, state_of(info).last, 0) if offset is None else offset
+        return await kept_to(self.shared.jetstream, info, state_of(info).last, 0) if offset is None else offset
 
     def _timestamp_of(self, seq: int) -> int:
         return timestamp_ns(stored_message(self.shared.port.store, self.channel, seq))
@@ -191,42 +187,6 @@ class Reversal:
         await self.shared.record(self.channel.channel_id, BINDING_KEY, binding.encode())
 
 
-async def _kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> int:
-    """Return the stream sequence up to which the messages survive that were mirrored up to `end` by `time_ns`.
-
-    It is below `end` if JetStream has lost the last ones, even if other publishers have reused their sequences.
-    """
-    stream, state = info["config"]["name"], state_of(info)
-
-    def is_old(message: StreamMessage) -> bool:
-        return message.timestamp_ns <= time_ns or stamp_of(message.headers).sequence is not None
-
-    if (last := await probe(jetstream, stream, min(end, state.last))) is None or is_old(last):
-        return min(end, state.last)
-    return min(end, max((await find_boundary(jetstream, stream, state, is_old))[0][0], state.removed_to))
-
-
-async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains:
-    """Return `remains`, a deleted channel's record of losses, plus mirrored messages that the stream has since lost."""
-    result, offset = copy(remains), remains.offset
-    if remains.end and remains.stream == info["config"]["name"]:
-        kept = await _kept_to(jetstream, info, remains.end, remains.time_ns)
-        result.end = 0
-        if kept < remains.end and (kept or state_of(info).created_ns < remains.time_ns):
-            logger.warning(
-                'Stream "%s" has lost its messages %d to %d, which were from a deleted channel',
-                remains.stream, kept + 1, remains.end,
-            )  # fmt: skip
-            result.lost += remains.end - kept
-
-            # Messages before `start` had another offset. Their channel sequences are unknown, so they are only counted.
-            first = max(kept + 1 - offset, remains.start, 1)
-            last = remains.end - offset
-            if first <= last:
-                result.lost_ranges.extend((first, last))
-    return result
-
-
 def is_mirrored_from(
     store: Store, channel: Channel, stream: str, message: StreamMessage, *, needs_binding: bool
 ) -> bool:
@@ -249,61 +209,3 @@ def is_mirrored_from(
     if 0 < binding.reversed_at <= stamp.sequence:
         return False  # the channel was restored, and has reused the sequence
     return is_bound or message.subject.endswith(channel.name.encode())
-
-
-def reopened(binding: Binding, channel: Channel) -> Binding:
-    """Return `binding` switched back to mirroring. Unmirrored ranges that can still be written are no longer losses."""
-    copied_to = position_in(channel.extension_state, binding.stream).copied_to
-    unmirrored = tuple(span for span in binding.unmirrored if span[1] <= copied_to)
-    return replace(binding, reversed_at=0, unmirrored=unmirrored)
-
-
-async def past_copies(jetstream: JetStream, info: Info, channel: Channel, binding: Binding) -> Binding:
-    """Return `binding` with an offset that skips what a source has copied since the mirror last ran.
-
-    If the stream was recreated, those messages are not skipped. Raises JetStreamError.
-    """
-    stream = info["config"]["name"]
-    position = position_in(channel.extension_state, stream)
-    if position.copied_to <= binding.copied_to:
-        return binding
-    crossing, copied_before = crossing_of(channel), binding.copied_to
-    binding, state = replace(binding, copied_to=position.copied_to), state_of(info)
-    has_newer = max(state.created_ns, state.last_ns) > position.newest_ns
-    if has_newer and await stream_view.has_reused_sequences(jetstream, position, state):
-        if state.created_ns > position.newest_ns:
-            return binding
-        kept = await _kept_to(jetstream, info, position.passed, position.newest_ns)
-        if crossing and crossing.channel_last > copied_before and kept < crossing.stream_last:
-            binding = crossing.with_owed(binding)  # JetStream has lost appended copies, which no mirror writes again
-        if binding.stream == stream:
-            binding = _with_lost_end(binding, kept, min(position.passed, position.copied_to + binding.offset))
-        position = replace(position, passed=kept)
-    offset, start = position.passed - position.copied_to, position.copied_to + 1
-    origin = min(binding.origin, position.passed + 1)
-    binding = replace(binding, offset=offset, start=start, origin=origin, blocked_at=0)
-    return replace(binding, stream=stream, is_new=False)
-
-
-def _with_lost_end(binding: Binding, kept: int, end: int) -> Binding:
-    """Return `binding` with the stream sequences after `kept`, up to `end`, as losses (O738).
-
-    They can include mirrored messages, which a mirror that continues after the source's copies does not write again.
-    """
-    first = max(kept + 1, binding.start + binding.offset)
-    if first > end:
-        return binding
-    return with_losses_unmirrored(binding.with_loss(first, end), first)
-
-
-def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
-    """Return the error of a blocked mirror. A removal is the last advice, since JetStream acknowledged the message."""
-    which, them = (f"messages {first} to {seq} do", "them") if first < seq else (f"message {seq} does", "it")
-    return (
-        f"stream {which} not match the channel: another publisher wrote {them}. "
-        f"Run `stan-admin jetstream move-publishers {shlex.quote(channel.name)}`, which gives each side the messages "
-        "that it lacks, and makes the channel refuse publishes. If its publishers are not moving to JetStream yet, "
-        "stop the other publisher first, and afterwards repeat the command with --back. "
-        f"Only if nobody needs the stream's last message, remove it instead (nats stream rmm {stream} {seq}), "
-        "and mirroring will continue after it"
-    )

@@ -24,8 +24,8 @@ from server.extensions.jetstream.client.api import (
 from server.extensions.jetstream.client.replicas import Replicas, require_all_online
 from server.extensions.jetstream.client.streams import Destination, forbid_batches, info_of
 from server.extensions.jetstream.consumers.watch import MovedConsumers
+from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.runner import Shared
-from server.extensions.jetstream.directions.reversal import checked
 from server.extensions.jetstream.directions.switches import Switches
 from server.extensions.jetstream.leadership.former_mirrors import FormerMirrors
 from server.extensions.jetstream.mirrors.mirror import Mirror

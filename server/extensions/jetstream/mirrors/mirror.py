@@ -12,6 +12,7 @@ A *check* reads the stream's state to find where to resume, for example after an
 
 import asyncio
 import logging
+import shlex
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
@@ -42,6 +43,7 @@ from server.extensions.jetstream.copying.frames import (
     message_max_bytes,
 )
 from server.extensions.jetstream.copying.guarantees import FINISHED_KEY, explained
+from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.resume import (
     CLOCK_SLACK_NS,
     ChannelView,
@@ -51,7 +53,7 @@ from server.extensions.jetstream.copying.resume import (
 from server.extensions.jetstream.copying.runner import Runner, Shared
 from server.extensions.jetstream.copying.stages import BridgeEvent, BridgeStage
 from server.extensions.jetstream.copying.stream_view import hole_count, holes_of, stored_message, view_of
-from server.extensions.jetstream.directions.reversal import checked, foreign_message_error, past_copies, reopened
+from server.extensions.jetstream.mirrors.after_source import past_copies, reopened
 from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of, phase_of, remains_of
 from server.extensions.jetstream.records.mirror_pb2 import Checkpoint, Remains
 from server.extensions.jetstream.records.status import BINDING_KEY, NOT_CHECKED, SHOWN_RANGES_MAX
@@ -622,3 +624,16 @@ def _log_position(channel: Channel, stream: StreamView, before: Binding, after: 
             "If the earlier messages were never mirrored, delete the stream",
             stream.name, channel.name, last,
         )  # fmt: skip
+
+
+def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
+    """Return the error of a blocked mirror. A removal is the last advice, since JetStream acknowledged the message."""
+    which, them = (f"messages {first} to {seq} do", "them") if first < seq else (f"message {seq} does", "it")
+    return (
+        f"stream {which} not match the channel: another publisher wrote {them}. "
+        f"Run `stan-admin jetstream move-publishers {shlex.quote(channel.name)}`, which gives each side the messages "
+        "that it lacks, and makes the channel refuse publishes. If its publishers are not moving to JetStream yet, "
+        "stop the other publisher first, and afterwards repeat the command with --back. "
+        f"Only if nobody needs the stream's last message, remove it instead (nats stream rmm {stream} {seq}), "
+        "and mirroring will continue after it"
+    )

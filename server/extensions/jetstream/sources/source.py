@@ -38,11 +38,12 @@ from server.extensions.jetstream.client.reading import (
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying import stages, stream_view
 from server.extensions.jetstream.copying.guarantees import Guarantees, evictions, explained, finished_settings
+from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.runner import Runner, Shared
 from server.extensions.jetstream.copying.stages import BridgeEvent
 from server.extensions.jetstream.directions.appending import StreamAppender, is_appended
 from server.extensions.jetstream.directions.crossing_room import Capacity, capacity_of, count_limit, next_step
-from server.extensions.jetstream.directions.reversal import Reversal, checked, is_mirrored_from
+from server.extensions.jetstream.directions.reversal import Reversal, is_mirrored_from
 from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.extensions.jetstream.records import position as positions
 from server.extensions.jetstream.records.binding import (

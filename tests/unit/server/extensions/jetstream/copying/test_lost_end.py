@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.extensions.jetstream.directions import reversal
+from server.extensions.jetstream.copying import lost_end
 from server.extensions.jetstream.records.binding import Binding
 
 TIME = "2023-11-14T22:30:00Z"
@@ -20,13 +20,13 @@ def test_lost_messages_with_an_earlier_offset_are_counted_but_not_named(monkeypa
     async def probe(*_arguments):
         return SimpleNamespace(timestamp_ns=0)
 
-    monkeypatch.setattr(reversal, "probe", probe)
+    monkeypatch.setattr(lost_end, "probe", probe)
     state = {"first_seq": 1, "last_seq": 5, "messages": 5, "last_ts": TIME}
     info = {"config": {"name": "A"}, "created": TIME, "state": state}
     last = 8 - offset
     remains = Binding("A", offset, start).remains({}, "A", last + 1, last, end=8, time_ns=1)
 
-    result = asyncio.run(reversal.checked(None, info, remains))
+    result = asyncio.run(lost_end.checked(None, info, remains))
 
     assert (result.lost, list(result.lost_ranges)) == (3, named)
     assert "messages 6 to 8" in caplog.text
