@@ -113,7 +113,7 @@ async def test_rollback_counts_nothing_inside_the_crossing(scene):
     assert (await scene.moved("d", "--back"))["reset_to"] == 6
 
 
-@pytest.mark.spec("O1389")
+@pytest.mark.spec("O1342")
 async def test_second_crossing_does_not_hide_the_first(scene):
     await scene.use("d", 5, (1, 2))
     await scene.moved("d")

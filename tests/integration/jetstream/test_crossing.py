@@ -33,7 +33,7 @@ def has_messages(app: Application, count: int) -> bool:
     return len(list(fetch(ClusterAddress(server=app.url), "orders", count=None))) >= count
 
 
-@pytest.mark.spec("O737", "O1330", "O1332", "O1333", "O1334")
+@pytest.mark.spec("O1330", "O1340", "O1333", "O1334")
 def test_source_exchanges_the_messages_within_the_limits_of_both_sides(tmp_path: Path) -> None:
     file = tmp_path / "stan.conf"
     limits = """store_limits { channels {
@@ -118,7 +118,7 @@ def test_kill_during_an_append_loses_and_repeats_nothing(tmp_path: Path) -> None
             assert not old.statuses()["orders"].get("lost")
 
 
-@pytest.mark.spec("O1334", "O1380")
+@pytest.mark.spec("O1334")
 def test_source_that_may_not_publish_copies_between_its_attempts_to_append(tmp_path: Path) -> None:
     file = tmp_path / "stan.conf"
     users = """no_auth_user: app

@@ -268,7 +268,7 @@ async def test_interest_stream_suits_only_durables_whose_backlog_it_has(scene: S
     assert (await scene.moved("late", "--accept-loss"))["given_up"] == 4
 
 
-@pytest.mark.spec("O1290")
+@pytest.mark.spec("O1641")
 @pytest.mark.parametrize(
     ("settings", "text"),
     [

@@ -43,7 +43,7 @@ def stall_append(app: Application, channel: str) -> None:
     trouble(app, channel, "cannot append")
 
 
-@pytest.mark.spec("O1385", "O1386")
+@pytest.mark.spec("O1340")
 def test_unusually_large_backlog_evicts_no_unread_message(app: Application) -> None:
     async def publish_small() -> None:
         async with await RawClient.connect(app.url, "small") as client:
@@ -63,7 +63,7 @@ def test_unusually_large_backlog_evicts_no_unread_message(app: Application) -> N
     assert app.copied("uneven", 4501)[0][2000:] == [large, *early]
 
 
-@pytest.mark.spec("O1385")
+@pytest.mark.spec("O1340")
 def test_sizes_that_grow_after_the_sample_evict_no_message_of_an_early_publisher(app: Application) -> None:
     app.create("growing", max_bytes=13_000_000)
     assert app.publish("growing", *["small"] * 100) == ""
@@ -77,7 +77,7 @@ def test_sizes_that_grow_after_the_sample_evict_no_message_of_an_early_publisher
     assert app.api("STREAM.INFO.growing")["state"]["first_seq"] == 1
 
 
-@pytest.mark.spec("O1386")
+@pytest.mark.spec("O1330")
 def test_stream_that_refuses_a_large_message_gets_no_later_one_before_it(app: Application) -> None:
     app.create("ordered", max_bytes=30_000, discard="new")
     mirror(app, "ordered")
@@ -95,7 +95,7 @@ def test_stream_that_refuses_a_large_message_gets_no_later_one_before_it(app: Ap
     assert payloads(app, "ordered").split()[-2:] == backlog
 
 
-@pytest.mark.spec("O1388")
+@pytest.mark.spec("O1324")
 def test_moved_durable_does_not_keep_the_source_out_of_a_full_work_queue(app: Application) -> None:
     app.create("jobs")
     leave_durable(app, "jobs")
@@ -108,7 +108,7 @@ def test_moved_durable_does_not_keep_the_source_out_of_a_full_work_queue(app: Ap
     assert payloads(app, "jobs") == "1 2 x a b c d e f g h 3 4"
 
 
-@pytest.mark.spec("O1322", "O1390")
+@pytest.mark.spec("O1322", "O1323")
 def test_way_back_names_the_messages_that_are_not_appended_yet(app: Application) -> None:
     mirror(app, "open")
     stall_append(app, "open")
@@ -120,7 +120,7 @@ def test_way_back_names_the_messages_that_are_not_appended_yet(app: Application)
     assert app.publish("open", "5") == ""
 
 
-@pytest.mark.spec("O1322", "O1390")
+@pytest.mark.spec("O1322", "O1323")
 def test_way_back_past_a_lagging_source_fails_and_the_next_switch_loses_nothing(app: Application) -> None:
     mirror(app, "lagging")
     move(app, "lagging")
@@ -140,7 +140,7 @@ def test_way_back_past_a_lagging_source_fails_and_the_next_switch_loses_nothing(
     assert app.copied("lagging", 4) == (["3", "x"], [])
 
 
-@pytest.mark.spec("O1390")
+@pytest.mark.spec("O1323")
 def test_forced_way_back_reports_its_loss_although_no_mirror_follows(tmp_path: Path) -> None:
     with ServerProcess(options=configure(tmp_path / "stan.conf", [], jetstream='mirror: ["orders"]')) as server:
         app = Application(server.url)

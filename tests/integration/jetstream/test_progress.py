@@ -56,7 +56,7 @@ async def run_old_application(app, **names):
     return rows
 
 
-@pytest.mark.spec("O1350", "O1351", "O1352", "O1512")
+@pytest.mark.spec("O1350", "O1351", "O1352")
 def test_the_suggested_commands_finish_a_migration(tmp_path):
     limits = 'store_limits { max_deliveries: 9, dead_letters: "dead.{channel}" }'
     options = configure(tmp_path / "stan.conf", ["orders"], jetstream='mirror: ["dead.>"]', streaming=limits)
@@ -111,7 +111,7 @@ def test_the_suggested_commands_finish_a_migration(tmp_path):
             assert progress(app, *LEAVE, "--accept-loss")[0] == 0
 
 
-@pytest.mark.spec("O1406", "O1681", "O1683")
+@pytest.mark.spec("O1406", "O1680", "O1642")
 def test_a_work_queue_moves_by_the_suggested_commands(tmp_path):
     limits = "store_limits { max_bytes: 1MB, refuse_when_full: true }"
     options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["orders"]', streaming=limits)

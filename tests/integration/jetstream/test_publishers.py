@@ -136,7 +136,7 @@ def test_forced_way_back_recreates_a_deleted_stream(app: Application) -> None:
     assert payloads(app, "gone") == "1 2 3 4"
 
 
-@pytest.mark.spec("O1320", "O1321", "O1322", "O1323", "O1341")
+@pytest.mark.spec("O1320", "O1321", "O1322", "O1323", "O729")
 def test_switch_needs_jetstream_but_neither_its_result_nor_a_forced_way_back_does(tmp_path: Path) -> None:
     hub = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}')
 

@@ -15,7 +15,7 @@ from tests.support.servers.server_process import ServerProcess
 MIRRORED = ("late", "raced", "again", "back", "restored", "few", "a.b", "a-b")
 
 
-@pytest.mark.spec("O723", "O734", "O737", "O738", "O739")
+@pytest.mark.spec("O723", "O734", "O1330", "O738", "O739")
 def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp_path: Path) -> None:
     hub = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}')
     data, backup = tmp_path / "data", tmp_path / "backup"
@@ -102,7 +102,7 @@ def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp
         assert old.copied("restored", 4) == (["1", "2", "z", "x"], [])
 
 
-@pytest.mark.spec("O1501")
+@pytest.mark.spec("O1330")
 def test_recreated_stream_does_not_get_the_messages_that_were_mirrored_to_the_deleted_one(tmp_path: Path) -> None:
     conf = tmp_path / "stan.conf"
     options = configure(conf, [], jetstream='mirror: ["orders"]')

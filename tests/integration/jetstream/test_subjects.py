@@ -141,7 +141,7 @@ async def test_external_nats_is_checked_for_core_subscribers_on_its_other_server
             await asyncio.to_thread(app.settled, "free", 1)
 
 
-@pytest.mark.spec("O1304")
+@pytest.mark.spec("O1641")
 def test_mirror_warns_of_an_interest_stream(tmp_path: Path) -> None:
     """The stream's own subscription is not mistaken for that of a core NATS client."""
     with ServerProcess(options=configure(tmp_path / "stan.conf", [], jetstream='mirror: ["a", "b"]')) as server:

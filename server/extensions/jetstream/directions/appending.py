@@ -228,7 +228,7 @@ class StreamAppender:
         return crossing.advanced(start + len(messages), given_up, stream_last)
 
     async def _fitting(self, info: Info, messages: dict[int, bytes], passed: int) -> dict[int, bytes]:
-        """Return the first of `messages` that evict nothing that the source or a consumer needs (O1386, O1514)."""
+        """Return the first of `messages` that evict nothing that the source or a consumer needs (O1340, O1514)."""
         config = info["config"]
         subject = append_frames.subject_of(config, self._port.options.jetstream.prefix, self.channel.name)
         overhead = RECORD_OVERHEAD_BYTES + len(subject.encode())

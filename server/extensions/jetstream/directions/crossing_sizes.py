@@ -1,4 +1,4 @@
-"""Measures the messages of a crossing, which can be much larger than the mean message of either side (O1385, O1386)."""
+"""Measures the messages of a crossing, which can be much larger than the mean message of either side (O1340)."""
 
 import math
 from collections.abc import Iterable

@@ -112,7 +112,7 @@ class Reversal:
         await self._begin(binding, begun(binding, owed, stream_first))
 
     def _was_recreated(self, binding: Binding) -> bool:
-        """Return whether the source has found a stream that is newer than the last mirrored message (O1501).
+        """Return whether the source has found a stream that is newer than the last mirrored message (O1330).
 
         That stream has not lost the mirrored messages, and its consumers must not receive them a second time.
         """

@@ -178,7 +178,7 @@ def _in_channel(floor: int, counterpart: Counterpart, rollback: Rollback) -> int
 async def _read_finished(jetstream: JetStream, stream: str, name: str) -> Info | None:
     """Return the consumer `name`, unless it is missing or unfinished.
 
-    A listing would wait for all consumers of the stream, including those whose only server is down (O1403).
+    A listing would wait for all consumers of the stream, including those whose only server is down (O749).
     """
     if not is_jetstream_name(name):
         return None

@@ -130,7 +130,7 @@ class SourceMatch:
         self.notes.append(_CROSSED_NOTE)
         binding = binding_of(self._channel) or Binding()
         if position.first < binding.start:
-            # The binding's offset does not apply there, and no record is left of an earlier crossing (O1389).
+            # The binding's offset does not apply there, and no record is left of an earlier crossing (O1342).
             return DurablePosition(1)
         return DurablePosition(consumer_start(crossing, position.first, binding.offset))
 

@@ -59,7 +59,7 @@ def copied_in_crossing(channel: Channel, mark: MoveMark, binding: Binding, cross
     """Return the sequence up to which the stream has a moved durable's jobs while a crossing is open, or 0.
 
     The crossing finishes only after the source has copied all that precedes the appended jobs. A full queue must
-    therefore release those, and the copied ones, before that (O1388).
+    therefore release those, and the copied ones, before that (O1324).
     """
     end = max(crossing.owed[-1][1], crossing.reversed_at - 1)
     if surplus_behind_source(channel, mark) > end + 1 - crossing.owed[0][0]:  # more than the crossing explains

@@ -506,7 +506,7 @@ class Source(Runner):
     # ---- a crossing
 
     async def _exchange(self, consumer: ConsumerReader, appender: StreamAppender) -> None:
-        """Copy and then append one batch, as far as neither evicts what the other side still lacks (O1332)."""
+        """Copy and then append one batch, as far as neither evicts what the other side still lacks (O1340)."""
         info = await stream_info(self._jetstream, self.stream)
         self._see(info)
         has_unread = self._unread() > 0
@@ -542,7 +542,7 @@ class Source(Runner):
         self._handle(BridgeEvent.PROGRESS)
 
     async def _use_pause(self, end: float) -> None:
-        """After a failed append, copy what the channel has room for, so that its subscribers need not wait (O1380)."""
+        """After a failed append, copy what the channel has room for, so that its subscribers need not wait (O1334)."""
         consumer, appender = self._consumer, self._appender
         if not self._has_append_failed or consumer is None or appender is None:
             return
@@ -607,7 +607,7 @@ class Source(Runner):
             raise ConsumerLostError("the channel has moved")
 
     def _channel_id(self) -> int:
-        """Return the channel's ID, and create it if necessary. A record needs no room in a full work queue (O1388)."""
+        """Return the channel's ID, and create it if necessary. A record needs no room in a full work queue (O1324)."""
         if (channel := self._channel) is not None and self.is_served:
             return channel.channel_id
         return self._port.check_append(self.name, "", b"", is_source=True)

@@ -166,7 +166,7 @@ def test_dead_letters_are_a_warning():
     assert ("`stan-admin status`" in letters, "dead-letters replay" in letters) == (True, False)
 
 
-@pytest.mark.spec("O1680", "O1681")
+@pytest.mark.spec("O1680")
 @pytest.mark.parametrize(
     ("fields", "states"),
     [

@@ -82,7 +82,7 @@ def test_next_pull_request_depends_on_how_the_previous_one_ended(
     assert (request and (request["batch"], request["max_bytes"])) == wanted
 
 
-@pytest.mark.spec("O1695")
+@pytest.mark.spec("O730")
 @pytest.mark.parametrize(("sources", "quiet_s"), [(1, 1), (79, 1), (200, 5), (600, 15), (5000, 15)])
 def test_heartbeats_are_slow_only_after_a_pull_request_without_messages(sources: int, quiet_s: int) -> None:
     deliveries, intervals = after(), []

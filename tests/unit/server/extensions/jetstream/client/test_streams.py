@@ -66,7 +66,7 @@ def test_backlog_needs_disk_space_only_up_to_the_limits_of_its_stream(changes, g
     assert growth_of({"config": config, "state": {"messages": 5, "bytes": 500}}, 800, 10, 100) == growth
 
 
-@pytest.mark.spec("O1341")
+@pytest.mark.spec("O729")
 @pytest.mark.parametrize(
     ("max_msgs", "max_age_ns", "changes"),
     [(5, 1, {}), (20, 10**9, {"max_msgs": 20, "max_age": 10**9}), (0, 0, {"max_msgs": -1, "max_age": 0})],

@@ -110,7 +110,7 @@ def test_default_name_has_a_digest_only_if_jetstream_cannot_use_the_plain_one(du
     assert re.fullmatch(name, replace(ME, durable=durable, queue_group=group).default_name())
 
 
-@pytest.mark.spec("O1662")
+@pytest.mark.spec("O1294")
 @pytest.mark.parametrize(
     ("floor", "deliveries", "delivered", "pending", "counts"),
     [(0, 0, 0, 0, (2, 0)), (2, 2, 2, 0, (1, 1)), (5, 5, 5, 0, (0, 3)), (0, 0, 10, 0, (0, 8)), (0, 2, 12, 2, (2, 8))],

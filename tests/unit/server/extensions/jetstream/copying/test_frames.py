@@ -83,7 +83,7 @@ def test_a_reply_cannot_exceed_the_header_limit() -> None:
     assert len(frame) in range(1, 200)
 
 
-@pytest.mark.spec("O1604")
+@pytest.mark.spec("O726")
 @pytest.mark.parametrize(
     ("config", "size"),
     [({}, 2**25 - 38), ({"storage": "memory"}, 2**26), ({"max_msg_size": 500}, 500), ({"max_bytes": 500}, 462)],

@@ -90,7 +90,7 @@ def test_both_sides_need_disk_space(owed, task):
     assert shortage(port, CHANNEL, stream(), owed=owed, unread=1).startswith(task)
 
 
-@pytest.mark.spec("O1385")
+@pytest.mark.spec("O1340")
 def test_refusal_uses_the_measured_size_of_the_exchanged_messages():
     assert limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1) == ""
     assert "stream may keep only about 2" in limit_refusal(CHANNEL, limits(), stream(max_bytes=3300), 3, 1, mean=1000)

@@ -330,7 +330,7 @@ def test_replacement_may_skip_what_the_existing_consumer_has_acknowledged(leader
     assert move(leader, replace=True)["result"] == MOVED | {"next": 104}
 
 
-@pytest.mark.spec("O1290")
+@pytest.mark.spec("O1641")
 @pytest.mark.parametrize(
     ("config", "trouble", "text"),
     [
@@ -586,7 +586,7 @@ def test_rollback_keeps_the_consumer_until_its_application_has_stopped(leader: L
     assert bridge.consumers == {}
 
 
-@pytest.mark.spec("O1403")
+@pytest.mark.spec("O749")
 def test_rollback_does_not_wait_for_other_consumers(leader: Leader, bridge: Any) -> None:
     move(leader)
     bridge.consumers["d"]["ack_floor"]["stream_seq"] = 104
