@@ -25,7 +25,8 @@ from server.broker.limits import protection
 from server.broker.requests import marks
 from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity
-from server.extensions.jetstream.consumers import plans
+from server.extensions.durable_position import DurablePosition
+from server.extensions.jetstream.consumers import naming
 from server.extensions.jetstream.copying import frames, guarantees
 from server.extensions.jetstream.records import binding, position
 from server.extensions.jetstream.records.status import Losses
@@ -244,8 +245,8 @@ def write_mirrored(stamp: frames.HeaderStamp) -> bytes:
     return frame.removeprefix(b"HPUB jobs inbox ")
 
 
-def write_consumer(origin: plans.DurableIdentity) -> bytes:
-    metadata = plans.finished_metadata(origin, 5, plans.DurablePosition(7, ((9, 10),)))
+def write_consumer(origin: naming.DurableIdentity) -> bytes:
+    metadata = naming.finished_metadata(origin, 5, DurablePosition(7, ((9, 10),)))
     return json.dumps({"config": {"metadata": metadata}}).encode()
 
 
@@ -424,9 +425,9 @@ SAMPLES = {
     ),
     "mirrored message": single(frames.HeaderStamp(7, 99), write_mirrored, frames.stamp_of),
     "consumer metadata": single(
-        plans.DurableIdentity("prod", "jobs", "", "work", "crew"),
+        naming.DurableIdentity("prod", "jobs", "", "work", "crew"),
         write_consumer,
-        lambda it: plans.DurableIdentity.read(json.loads(it)),
+        lambda it: naming.DurableIdentity.read(json.loads(it)),
     ),
     "cluster.json": files(
         location.ClusterRecord(cluster_id="prod", node_id="a", log_path=Path("/data/log"), has_joined=False),

@@ -17,7 +17,7 @@ from typing import Final
 from server.admin.access.monitoring_client import Entry, Monitor, MonitorError
 from server.broker.limits.protection import recorded_fields
 from server.config.units import quote
-from server.extensions.jetstream.client.streams import has_channel_limits
+from server.extensions.jetstream.client.stream_limits import has_channel_limits
 from server.extensions.jetstream.records.binding import binding_of
 from server.runtime.background import start_in_thread
 from server.storage.streams import layout

@@ -13,7 +13,7 @@ from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream, JetStreamError
 from server.extensions.jetstream.client.streams import nats_version
 from server.extensions.jetstream.consumers.creation import BATCH_MAX, create_consumer, create_declarable
-from server.extensions.jetstream.consumers.plans import start_settings
+from server.extensions.jetstream.consumers.settings import start_settings
 from server.nats.dial import Security
 from server.nats.link import Link
 from tests.support.clients.durable_scene import ACK_WAIT_S, DEADLINE_S, S, Scene

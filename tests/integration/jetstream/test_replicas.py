@@ -13,7 +13,7 @@ from server.config.nats_jetstream import Identity
 from server.errors import DataError
 from server.extensions.jetstream.client.api import JetStream, JetStreamError, error_from_reply
 from server.extensions.jetstream.client.replicas import Replicas, require_all_online
-from server.extensions.jetstream.client.streams import Destination, find_or_create
+from server.extensions.jetstream.client.stream_creation import Destination, find_or_create
 from server.storage.streams.identity import check_identity
 from tests.support.network.nats_process import HOST, NatsProcess, free_port
 from tests.support.network.raw_nats import RawNats

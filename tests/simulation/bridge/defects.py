@@ -7,7 +7,7 @@ from server.admin.jetstream import status
 from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
-from server.extensions.jetstream.client import streams
+from server.extensions.jetstream.client import stream_creation, streams
 from server.extensions.jetstream.directions.appending import StreamAppender
 from server.extensions.jetstream.directions.crossing_room import Capacity
 from server.extensions.jetstream.durables.backlog_comparison import Differences
@@ -71,7 +71,7 @@ DEFECTS |= {
     ),
     "shared_stream": Defect(
         "a mirror writes to a stream whatever its owner",
-        lambda: [(streams.Destination, "owns", lambda *_: True)],
+        lambda: [(stream_creation.Destination, "owns", lambda *_: True)],
         "second_cluster_id_on_one_jetstream",
         ("foreign",),
     ),

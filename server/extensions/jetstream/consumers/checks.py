@@ -5,7 +5,7 @@ from collections.abc import Container
 from server.config.units import quote
 from server.extensions.jetstream.client.api import time_ns
 from server.extensions.jetstream.client.streams import Info
-from server.extensions.jetstream.consumers.plans import FINISHED, STATE, Consumers, metadata_of, next_of
+from server.extensions.jetstream.consumers.descriptions import FINISHED, STATE, Consumers, metadata_of, next_of
 from server.extensions.jetstream.copying.stream_view import state_of
 from store.entries.operations import MoveMark
 

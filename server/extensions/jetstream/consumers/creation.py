@@ -26,13 +26,7 @@ from server.extensions.jetstream.client.api import (
 )
 from server.extensions.jetstream.client.reading import numbers_of, sequence_of
 from server.extensions.jetstream.client.streams import Info, nats_version
-from server.extensions.jetstream.consumers.plans import (
-    PAUSED_UNTIL,
-    STATE,
-    Config,
-    Consumers,
-    metadata_of,
-)
+from server.extensions.jetstream.consumers.descriptions import PAUSED_UNTIL, STATE, Config, Consumers, metadata_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from server.protocol.tokens import new_token

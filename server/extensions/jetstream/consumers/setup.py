@@ -9,9 +9,10 @@ from server.errors import ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream
 from server.extensions.jetstream.client.streams import Info
-from server.extensions.jetstream.consumers import plans
+from server.extensions.jetstream.consumers import descriptions, naming, settings
 from server.extensions.jetstream.consumers.creation import can_reset, create_consumer, create_declarable, list_consumers
-from server.extensions.jetstream.consumers.plans import Config, ConsumerChoice, Consumers, DurableIdentity
+from server.extensions.jetstream.consumers.descriptions import Config, Consumers
+from server.extensions.jetstream.consumers.naming import ConsumerChoice, DurableIdentity
 from server.extensions.port import BrokerPort
 from server.protocol.data_api import InvalidValueError
 from server.protocol.data_requests import ConsumerPlan, MoveDurable, PlanDurableMove
@@ -48,16 +49,16 @@ class ConsumerSetup:
         name, position = target.choice.name, target.position
         limits = port.limits_of(request.channel)
         limits = replace(limits, dead_letters=limits.dead_letter_channel(request.channel))
-        config, self._notes = plans.delivery_settings(
+        config, self._notes = settings.delivery_settings(
             durable, limits, request.max_ack_pending, is_prepared=bool(position.acked)
         )
         if target.subject:
             config["filter_subject"] = target.subject
         if request.deliver_subject is not None:
-            config |= plans.push_settings(origin, name, request.deliver_subject, request.deliver_group)
+            config |= settings.push_settings(origin, name, request.deliver_subject, request.deliver_group)
         whole = DurablePosition.of(durable, target.offset)
-        config["metadata"] = plans.finished_metadata(origin, request.id, whole)
-        self._config = config | plans.start_settings(name, position)
+        config["metadata"] = naming.finished_metadata(origin, request.id, whole)
+        self._config = config | settings.start_settings(name, position)
         """The configuration of a new consumer."""
 
     async def plan(self, jetstream: JetStream, consumers: Consumers) -> ConsumerPlan:
@@ -67,8 +68,8 @@ class ConsumerSetup:
             existing = consumers[choice.name]
             config, notes = existing["config"], []
             self._check_existing(config)
-            next_seq, pending = plans.next_of(existing), existing["num_ack_pending"]
-            declarable = plans.is_declarable(config)
+            next_seq, pending = descriptions.next_of(existing), existing["num_ack_pending"]
+            declarable = descriptions.is_declarable(config)
         else:
             config, notes = self._config, list(self._notes)
             if choice.action == "replace" and not self._request.replace:  # its application expects this kind

@@ -18,10 +18,11 @@ from server.extensions.jetstream.client.api import (
     stream_info,
     time_ns,
 )
-from server.extensions.jetstream.client.streams import Info, channel_of, is_trimmed
+from server.extensions.jetstream.client.stream_limits import is_trimmed
+from server.extensions.jetstream.client.streams import Info, channel_of
 from server.extensions.jetstream.consumers.checks import count_dropped, is_idle, newest_in_use, skipping_setting
 from server.extensions.jetstream.consumers.creation import CONSUMER_NOT_FOUND, list_consumers
-from server.extensions.jetstream.consumers.plans import Consumers, is_finished
+from server.extensions.jetstream.consumers.descriptions import Consumers, is_finished
 from server.extensions.jetstream.copying.guarantees import explained
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.port import BrokerPort

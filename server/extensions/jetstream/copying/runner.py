@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final
 
 from server.config.nats_jetstream import fsyncs_each_write
 from server.errors import RequestError, ServerError
-from server.extensions.jetstream.client import streams
+from server.extensions.jetstream.client import stream_limits, streams
 from server.extensions.jetstream.client.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStream, JetStreamError, stream_info
 from server.extensions.jetstream.client.reading import ConsumerLostError
 from server.extensions.jetstream.copying.guarantees import Guarantees, differences
@@ -61,10 +61,10 @@ class Shared:
         limits = self.port.limits_of(channel.name)
         is_blocked = (binding_of(channel) or Binding()).blocked_at
         if is_blocked or phase_of(channel) == SOURCED or channel.name in self.port.feeds:
-            changes = streams.raised_limits(info, limits, takes_publishes=_owes_nothing(channel, stream))
+            changes = stream_limits.raised_limits(info, limits, takes_publishes=_owes_nothing(channel, stream))
         else:
-            changes = streams.limit_changes(info, limits)
-        return await streams.apply_limits(self.jetstream, info, limits, changes)
+            changes = stream_limits.limit_changes(info, limits)
+        return await stream_limits.apply_limits(self.jetstream, info, limits, changes)
 
     @property
     def has_deleted_channels(self) -> bool:

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from server.config.units import quote
 from server.extensions.jetstream.client.api import JetStream, JetStreamError
-from server.extensions.jetstream.client.streams import Info, has_channel_limits
+from server.extensions.jetstream.client.stream_limits import has_channel_limits
+from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.consumers.checks import first_needed, slowest_needed
 from server.extensions.jetstream.consumers.creation import list_consumers
 from server.extensions.jetstream.copying.stream_view import state_of

@@ -9,7 +9,7 @@ import math
 from typing import Final, NamedTuple
 
 from server.config.channel_limits import EffectiveLimits
-from server.extensions.jetstream.client import streams
+from server.extensions.jetstream.client import stream_limits
 from server.extensions.jetstream.client.api import RECORD_OVERHEAD_BYTES
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.port import BrokerPort
@@ -67,7 +67,7 @@ def capacity_of(channel: Channel, limits: EffectiveLimits, info: Info, mean: int
 
     `mean` is the mean size of the messages to exchange, if that was measured.
     """
-    config = info["config"] | streams.raised_limits(info, limits)
+    config = info["config"] | stream_limits.raised_limits(info, limits)
     in_channel = max(_channel_mean(channel), _stream_mean(info), mean)
     in_stream = max(_appended_mean(channel, info, mean), _stream_mean(info))
     return Capacity(
@@ -111,7 +111,7 @@ def limit_refusal(
     if owed + unread > capacity.channel:
         side, kept = "channel", capacity.channel
         remedy = "raise the channel's max_msgs or max_bytes and reload"
-    elif owed + unread > capacity.stream and not streams.has_channel_limits(info["config"]):
+    elif owed + unread > capacity.stream and not stream_limits.has_channel_limits(info["config"]):
         side, kept = "stream", capacity.stream
         remedy = f"raise the stream's limits (nats stream edit {info['config']['name']})"
     else:

@@ -24,18 +24,20 @@ from server.extensions.jetstream.client.api import JetStreamError, stream_info, 
 from server.extensions.jetstream.client.reading import ConsumerLostError
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.consumers.creation import list_other_consumers, read_consumer
-from server.extensions.jetstream.consumers.plans import (
-    Action,
-    ConsumerChoice,
+from server.extensions.jetstream.consumers.descriptions import (
     Consumers,
-    DurableIdentity,
     adoption_counts,
-    choose,
-    furthest_behind,
     is_continued,
     is_finished,
     is_unused,
     next_of,
+)
+from server.extensions.jetstream.consumers.naming import (
+    Action,
+    ConsumerChoice,
+    DurableIdentity,
+    choose,
+    furthest_behind,
 )
 from server.extensions.jetstream.consumers.setup import ConsumerSetup, Target
 from server.extensions.jetstream.copying.guarantees import require_accepted

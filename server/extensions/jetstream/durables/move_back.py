@@ -16,15 +16,8 @@ from server.extensions.jetstream.client.api import JetStream, JetStreamError, if
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.consumers.checks import has_backlog
 from server.extensions.jetstream.consumers.creation import CONSUMER_NOT_FOUND, list_consumers, read_consumer
-from server.extensions.jetstream.consumers.plans import (
-    DurableIdentity,
-    finished_metadata,
-    furthest_behind,
-    is_attached,
-    is_continued,
-    is_finished,
-    next_of,
-)
+from server.extensions.jetstream.consumers.descriptions import is_attached, is_continued, is_finished, next_of
+from server.extensions.jetstream.consumers.naming import DurableIdentity, finished_metadata, furthest_behind
 from server.extensions.jetstream.copying.stream_view import state_of
 from server.extensions.jetstream.durables.counterpart import Counterpart, counterpart_of
 from server.extensions.jetstream.durables.names_in_use import names_in_use

@@ -22,7 +22,8 @@ from server.extensions.jetstream.client.api import (
     stream_info,
 )
 from server.extensions.jetstream.client.replicas import Replicas, require_all_online
-from server.extensions.jetstream.client.streams import Destination, forbid_batches, info_of
+from server.extensions.jetstream.client.stream_creation import Destination
+from server.extensions.jetstream.client.streams import forbid_batches, info_of
 from server.extensions.jetstream.consumers.watch import MovedConsumers
 from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.runner import Shared

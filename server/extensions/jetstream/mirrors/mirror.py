@@ -22,7 +22,7 @@ from typing import Final
 from server.broker.loading import until_loaded
 from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity, mirrors_to_embedded
-from server.extensions.jetstream.client import streams
+from server.extensions.jetstream.client import stream_creation, stream_limits, streams
 from server.extensions.jetstream.client.api import (
     CLUSTER_UNAVAILABLE,
     NOT_CONNECTED,
@@ -31,7 +31,8 @@ from server.extensions.jetstream.client.api import (
     JetStreamError,
     stream_info,
 )
-from server.extensions.jetstream.client.streams import Destination, Info
+from server.extensions.jetstream.client.stream_creation import Destination
+from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying import stages
 from server.extensions.jetstream.copying.frames import (
     BATCH_MAX_BYTES,
@@ -331,7 +332,7 @@ class Mirror(Runner):
         lag = min(channel.last_seq + self.offset - self._window.acked, channel.count)
         record_bytes = channel.total_bytes // max(channel.count, 1) + RECORD_OVERHEAD_BYTES + HEADERS_MIN_BYTES
         kept_bytes = limits.max_bytes and max(limits.max_bytes, channel.count * record_bytes)
-        self._backlog_bytes = streams.growth_of(info, kept_bytes, lag, record_bytes)
+        self._backlog_bytes = stream_limits.growth_of(info, kept_bytes, lag, record_bytes)
         self._attach(info)
         self.save_checkpoint()
         return BridgeEvent.CHECKED
@@ -341,7 +342,9 @@ class Mirror(Runner):
         self._require_channel()
         jetstream, destination, before = self._jetstream, self._destination, self._binding
         try:
-            info = await streams.find_or_create(jetstream, destination, before.stream, limits, self._shared.creating)
+            info = await stream_creation.find_or_create(
+                jetstream, destination, before.stream, limits, self._shared.creating
+            )
         except JetStreamError as error:
             raise self._explained(error) from error.__cause__
         stream = view_of(self._shared, info, self.channel, self.offset)
@@ -379,7 +382,9 @@ class Mirror(Runner):
         if streams.channel_of(config) or (stamp and stamp.sequence is not None):
             oldest_ns = self._timestamp_of(self.channel.first_seq)
             if before.is_first or (stamp and 0 < oldest_ns < stamp.timestamp_ns - CLOCK_SLACK_NS):
-                raise streams.foreign_error(config, "the mirror of another installation", self._destination.cluster)
+                raise stream_creation.foreign_error(
+                    config, "the mirror of another installation", self._destination.cluster
+                )
             logger.warning(
                 'Stream "%s" records no owner: assuming that its messages are from a deleted channel "%s"',
                 stream.name, self.name,
@@ -436,9 +441,11 @@ class Mirror(Runner):
         """
         failure = ""
         try:
-            info = await streams.apply_limits(self._jetstream, info, limits, streams.limit_changes(info, limits))
+            info = await stream_limits.apply_limits(
+                self._jetstream, info, limits, stream_limits.limit_changes(info, limits)
+            )
         except JetStreamError as error:
-            if limits.is_work_queue and streams.raised_limits(info, limits):
+            if limits.is_work_queue and stream_limits.raised_limits(info, limits):
                 raise
             failure = str(error)
         try:

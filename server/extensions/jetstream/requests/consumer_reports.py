@@ -10,7 +10,8 @@ from functools import partial
 from typing import Final
 
 from server.broker.channels import CONSUMER_UNCHECKED, ConsumerProblem
-from server.extensions.jetstream.consumers.plans import Consumers, DurableIdentity, is_finished
+from server.extensions.jetstream.consumers.descriptions import Consumers, is_finished
+from server.extensions.jetstream.consumers.naming import DurableIdentity
 from server.extensions.jetstream.consumers.watch import MovedConsumers
 from server.extensions.jetstream.requests.reports import CHECK_TIMEOUT_S, CHECKING_MAX
 from server.extensions.jetstream.retention.missing_jobs import lasting_surplus

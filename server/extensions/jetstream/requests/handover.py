@@ -12,7 +12,7 @@ from typing import Any
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import quote
 from server.errors import ServerError
-from server.extensions.jetstream.client import streams
+from server.extensions.jetstream.client import stream_limits, streams
 from server.extensions.jetstream.client.api import RECORD_OVERHEAD_BYTES, JetStreamError, stream_info
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.consumers.checks import first_needed, has_backlog, receives_all
@@ -37,7 +37,7 @@ def settings_for(config: Info, limits: EffectiveLimits, earlier: Info, cap: int,
     is_repeated = earlier.get("max_bytes") == config["max_bytes"] and streams.is_released(config)
     if is_repeated and not cap:
         settings["max_bytes"] = config["max_bytes"]
-    elif is_repeated or config["max_bytes"] <= 0 or streams.is_managed(config, "max_bytes"):
+    elif is_repeated or config["max_bytes"] <= 0 or stream_limits.is_managed(config, "max_bytes"):
         settings["max_bytes"] = min(filter(None, (limits.max_bytes, cap)), default=-1)
 
     if limits.refuse_when_full:
@@ -88,7 +88,7 @@ async def hand_over(bridge: Bridge, request: PlanHandover | HandOverStream) -> S
     except JetStreamError as error:
         if error.code:  # JetStream has refused, so the stream is known to be unchanged
             await record_settings(port, channel, earlier)
-        if error.code != streams.INSUFFICIENT_STORAGE:
+        if error.code != stream_limits.INSUFFICIENT_STORAGE:
             raise
         raise ServerError(
             f"JetStream cannot reserve {reply.max_bytes} bytes for the stream: repeat the command with a lower"

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from server.config.nats_jetstream import SYNC_COST, has_default_sync
 from server.config.units import quote
 from server.errors import ServerError
-from server.extensions.jetstream.client import streams
+from server.extensions.jetstream.client import stream_limits
 from server.extensions.jetstream.client.api import POLL_INTERVAL_S, JetStreamError, briefly, stream_info
 from server.extensions.jetstream.client.reading import open_consumer
 from server.extensions.jetstream.client.streams import Info
@@ -243,7 +243,7 @@ class PublisherMoves:
 
     async def _check_lowered_limits(self, channel: Channel, info: Info) -> None:
         """Refuse to let the new mirror lower the stream's limits below what a consumer may still need."""
-        if not (lowered := streams.lowered_limits(info, self._port.limits_of(channel.name))):
+        if not (lowered := stream_limits.lowered_limits(info, self._port.limits_of(channel.name))):
             return
         stream = info["config"]["name"]
         if slowest := await slowest_consumer(self._jetstream, info, self._port.state, channel):

@@ -10,7 +10,7 @@ from typing import Final
 from server.config.units import quote
 from server.extensions.jetstream.client.api import JetStreamError
 from server.extensions.jetstream.client.reading import probe
-from server.extensions.jetstream.client.streams import is_trimmed
+from server.extensions.jetstream.client.stream_limits import is_trimmed
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.records.binding import phase_of
 from server.extensions.jetstream.retention.job_release import StreamReading

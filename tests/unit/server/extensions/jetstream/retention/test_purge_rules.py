@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from server.config.channel_limits import EffectiveLimits
-from server.extensions.jetstream.client.streams import is_trimmed
+from server.extensions.jetstream.client.stream_limits import is_trimmed
 from server.extensions.jetstream.retention.purge_rules import first_wanted, is_worth_purging
 
 PLAIN = replace(EffectiveLimits(0, 0, 0, 0, 0), max_msgs=100, max_bytes=10_000)

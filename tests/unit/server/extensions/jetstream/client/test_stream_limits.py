@@ -1,14 +1,12 @@
-"""Which stream belongs to a channel, and when the stream's limits change."""
+"""When a stream's limits change."""
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from server.config.channel_limits import EffectiveLimits
-from server.extensions.jetstream.client.api import JetStreamError
-from server.extensions.jetstream.client.replicas import Replicas
-from server.extensions.jetstream.client.streams import Destination, Info, growth_of, limit_changes, raised_limits
+from server.extensions.jetstream.client.stream_limits import growth_of, limit_changes, raised_limits
+from server.extensions.jetstream.client.streams import Info
 
 LIMITS = EffectiveLimits(0, 10, 1000, 1, 0)
 CREATED = {"stan.channel": "a.b", "stan.max_msgs": "10", "stan.max_bytes": "-1", "stan.max_age": "100000000"}
@@ -36,17 +34,6 @@ def info(size: int = 0, first: int = 1, **config: object) -> Info:
 )
 def test_stream_limits_follow_the_channel_unless_the_operator_set_them(stream: Info, changes: dict[str, int]) -> None:
     assert limit_changes(stream, LIMITS) == changes
-
-
-def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
-    replicas = Replicas(1, is_explicit=False)
-    ours, other = Destination("ours", "a.b", "js.a.b", replicas), Destination("ours", "a-b", "js.a-b", replicas)
-    config: dict[str, Any] = {"name": "a-b", "subjects": ["js.a.*"]}
-    assert (ours.owns(config, ""), other.owns(config, "")) == (True, False)
-    assert not other.owns(config | {"metadata": CREATED}, "a-b")
-    for edited, bound in (({"metadata": CREATED}, ""), ({}, "a-b")):  # as after a change of the prefix
-        with pytest.raises(JetStreamError, match=r'do not include "js\.a\.b"'):
-            ours.owns(config | edited | {"subjects": ["a.b"]}, bound)
 
 
 @pytest.mark.spec("O618")
