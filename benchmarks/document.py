@@ -13,7 +13,7 @@ import statistics
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
@@ -29,7 +29,7 @@ from benchmarks.results import (
     significant,
     spread,
 )
-from benchmarks.run import APPLICATIONS, CASES, DISK, DISK_WINDOW_S, README_SUITES, setup_of
+from benchmarks.run import APPLICATIONS, CASES, DISK_WINDOW_S, README_SUITES, setup_of
 from tests.support.servers.server_process import REPOSITORY
 
 RESULTS: Final = REPOSITORY / "benchmarks" / "results.json"
@@ -41,41 +41,27 @@ STANDALONE: Final = ("memory", "file", "sql")
 
 README: Final = """## Speed
 
-Ordinary stan.go programs ran against this server and the original, and shared {cores} cores with them.
-**The first comparison is under equal guarantees:** both servers fsync a message before they acknowledge it. On three
-nodes, the original needs `--cluster_sync` for that, and does not fsync with its default options.
+This server is faster than the original on some loads, and slower on others. The table divides its highest message rate
+by the original's, so a ratio above 1 means that it is faster.
+In all four loads, it fsyncs a message before it acknowledges it.
 
 {table}
 
-All figures come from [one run](docs/benchmarks.md#conditions) of version {version} on {date}, so small differences
-may be noise. Disk operations are counted [on emulated cloud volumes](docs/benchmarks.md#disk-operations), with
-another client.
-
-That run also measured [{cells} combinations](docs/benchmarks.md#default-options) of program and store at full load.
-With equal guarantees, this server was {equal}.
-With default options, it was {default}.
-Level means that neither server was ahead in all {rounds} rounds.
+The figures come from [one run](docs/benchmarks.md#conditions) of version {version} on {date}, in which ordinary stan.go
+programs shared {cores} cores with the servers. Small differences may be noise.
 
 """
 
 HEADLINES: Final = (
-    ("three nodes, 500 messages/s: median latency", "cluster/alone", "delivery_p50_us"),
-    ("three nodes, 20 messages/s: CPU", "cluster/light-20", "cpu_percent"),
-    ("three nodes, 20 messages/s: busiest disk", DISK, "operations_per_s"),
-    ("three nodes, one synchronous publisher: highest rate", "cluster/sync", "messages_per_s"),
-    ("three nodes, one asynchronous publisher: highest rate", "cluster/burst", "messages_per_s"),
-    ("file store, 500 messages/s: median latency", "file/alone", "delivery_p50_us"),
-    ("file store, 500 messages/s beside a bulk import: median latency", "file/beside-bulk", "delivery_p50_us"),
-    ("the rate of that import", "file/beside-bulk", "neighbour_per_s"),
-    ("file store, 20 messages/s: CPU", "file/light-20", "cpu_percent"),
+    ("cluster/burst", "original-sync", "yes, with `--cluster_sync`"),
+    ("cluster/sync", "original", "no, which is its default"),
+    ("file/sync", "original", "yes"),
+    ("file/workers", "original", "yes"),
 )
-UNITS: Final = {
-    "delivery_p50_us": "ms",
-    "cpu_percent": "% of a core",
-    "operations_per_s": "operations/s",
-    "messages_per_s": "messages/s",
-    "neighbour_per_s": "messages/s",
-}
+"""The README's figures: a load, the system that it is compared with, and whether that fsyncs.
+
+They must represent all loads, so they include those on which this server is slower.
+"""
 
 PERCENTILES: Final = {"delivery_p50_us": "median", "delivery_p99_us": "99th percentile"}
 
@@ -342,14 +328,9 @@ def _speedup(load: Row, base: str = "original") -> float:
     return _as_printed(statistics.median(ratios(load["runs"]["ours"], load["runs"][base], "messages_per_s")))
 
 
-def _standing(load: Row, base: str = "original") -> Literal["faster", "level", "slower"]:
-    """How this server's rate compares with the base's. They are level if the printed range of ratios includes 1."""
-    rounds = ratios(load["runs"]["ours"], load["runs"][base], "messages_per_s")
-    if _as_printed(min(rounds)) > 1:
-        return "faster"
-    if _as_printed(max(rounds)) < 1:
-        return "slower"
-    return "level"
+def _is_faster(load: Row, base: str) -> bool:
+    """Whether this server's rate was above the base's in every round, going by the printed ratios."""
+    return _as_printed(min(ratios(load["runs"]["ours"], load["runs"][base], "messages_per_s"))) > 1
 
 
 def _compared(load: Row, figure: str, bases: Sequence[str] = ("original",)) -> list[str]:
@@ -360,7 +341,7 @@ def _compared(load: Row, figure: str, bases: Sequence[str] = ("original",)) -> l
     cells = [significant(median(runs["ours"], figure), digits)]
     for base in bases:
         ratio = spread(ratios(runs["ours"], runs[base], figure))
-        if is_rate and _standing(load, base) == "faster":
+        if is_rate and _is_faster(load, base):
             ratio = re.sub(r"^(\S+)", r"**\1**", ratio)
         cells += [significant(median(runs[base], figure), digits), ratio]
     return cells
@@ -464,24 +445,13 @@ def _all_conditions(results: dict[str, Row]) -> str:
     return "\n## Conditions\n" + "".join(f"\n**{'; '.join(names)}.**{text}" for text, names in titles.items())
 
 
-def _equal_base(load: Row) -> str:
-    """The system in which the original gives the same guarantees as this server."""
-    return "original-sync" if "original-sync" in load["runs"] else "original"
-
-
 def _headlines(loads: Row) -> str:
-    lines = []
-    for title, name, figure in HEADLINES:
-        load = loads[name]
-        cells = [_cell(load, system, figure) for system in ("ours", _equal_base(load), "original")]
-        if all(cells):
-            lines.append([f"{title} ({UNITS[figure]})", *cells])
-    return _table(["figure", "this server", "original, equal guarantees", "original, default options"], lines)
-
-
-def _tally(standings: Sequence[str]) -> str:
-    faster, level, slower = map(standings.count, ("faster", "level", "slower"))
-    return f"faster in {faster}, level in {level} and slower in {slower}"
+    lines = (
+        [f"{DEFAULTS[setup_of(name)]}, {CASES[name].title}", fsyncs, ratio_text(_speedup(loads[name], base))]
+        for name, base, fsyncs in HEADLINES
+        if base in loads[name]["runs"]
+    )
+    return _table(["load", "the original fsyncs", "ratio"], lines)
 
 
 def suites_of(run: Row) -> dict[str, Row]:
@@ -504,10 +474,7 @@ def suites_of(run: Row) -> dict[str, Row]:
 
 def _readme(run: Row, loads: Row) -> str:
     """The README, with "Speed" replaced up to the paragraph that begins "See"."""
-    full_loads = [loads[f"{setup}/{name}"] for setup in DEFAULTS for name in APPLICATIONS]
-    equal = _tally([_standing(load, _equal_base(load)) for load in full_loads])
-    default = _tally([_standing(load) for load in full_loads])
-    speed = README.format(**run, equal=equal, default=default, table=_headlines(loads), cells=len(full_loads))
+    speed = README.format(**run, table=_headlines(loads))
     readme, found = re.subn(r"(?ms)^## Speed\n.*?(?=^See )", lambda _: speed, (REPOSITORY / "README.md").read_text())
     if not found:
         raise ValueError('README.md has no section "Speed" with a paragraph that begins "See"')

@@ -47,7 +47,7 @@ DISK_WINDOW_S: Final = 30
 """Linux keeps dirty pages this long by default. A shorter window would overstate a system that does not fsync."""
 
 README_SUITES: Final = ("light", "disk", "steady", "applications", "replicated")
-"""The suites that the README's figures come from."""
+"""The suites that one run must measure to update the README, which quotes some and links to the others."""
 
 SETUPS: Final = {
     "memory": Setup("MEMORY"),

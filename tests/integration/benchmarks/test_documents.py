@@ -50,20 +50,15 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     assert "| 5.0 | 10 | 0.50 (0.50 to 0.50) | 20 | 0.25 (0.25 to 0.25) |" in page
     assert re.search(r"(?s)--cluster_sync<.*>2\.00<", chart)
     single = result("third", "readme")
-    changed = ("file/sync", "sql/sync", "memory/sync", "memory/burst")
-    single["loads"] |= part["loads"] | {name: whole["loads"][name] for name in changed}
+    single["loads"] |= part["loads"] | {"file/sync": whole["loads"]["file/sync"]}
     page, _, readme = document.documents(document.suites_of(whole) | document.suites_of(single)).values()
     assert "**Services at full load; Many clients and channels; Other settings.**" in page
     assert re.findall(r"of version (\w+)", readme) == ["third"]
-    assert "| this server | original, equal guarantees | original, default options |" in readme
-    assert "one synchronous publisher: highest rate (messages/s) | 500 | 250 | 1,000 |" in readme
-    assert "three nodes, 500 messages/s: median latency (ms) | 2.0 | 6.0 | 4.0 |" in readme
-    assert "20 messages/s: busiest disk (operations/s) | 40 | 120 | 80 |" in readme
-    assert "beside a bulk import: median latency (ms) | 2.0 | 4.0 | 4.0 |" in readme
-    assert "three nodes, 20 messages/s: CPU (% of a core) | 4.0 | 12 | 8.0 |" in readme
-    assert re.findall(r"faster in (\d+), level in (\d+) and slower in (\d+)", readme) == [
-        ("2", "3", "19"),
-        ("1", "3", "20"),
+    assert re.findall(r"(?m)^\| (.*) \| ([\d.]+) \|$", readme) == [
+        ("three nodes, asynchronous publisher | yes, with `--cluster_sync`", "0.33"),
+        ("three nodes, one synchronous publisher | no, which is its default", "0.50"),
+        ("file store, one synchronous publisher | yes", "1.20"),
+        ("file store, four workers with MaxInflight 1 | yes", "0.50"),
     ]
     part["loads"]["file/alone"]["errors"] = {"original": "no reply"}
     with pytest.raises(ValueError, match="file/alone failed"):
@@ -90,10 +85,9 @@ def test_percentile_is_published_only_from_a_thousand_messages(
     figures = {"cpu_percent": 4, "delivery_p50_us": 7_770_000, "delivery_p99_us": 9_990_000}
     load["runs"] = {name: [figures | {"messages": count} for count in counts] for name in ("ours", "original")}
 
-    page, _, readme = document.documents(results).values()
+    page, *_ = document.documents(results).values()
     for text in (summary(load, is_steady=True), page):
         assert ("7,770" in text, "9,990" in text) == (has_median, has_p99)
-    assert ("file store, 500 messages/s: median latency" in readme) == has_median
     assert ("ours ÷ its p50" in summary(load, is_steady=True)) == has_median
 
 
