@@ -30,8 +30,6 @@ DROP_HEADERS: Final = (
     " Nats-Expected-Last-Sequence: JetStream would refuse that copy, or never store it"
 )
 
-CHANNEL_PLACEHOLDER: Final = "{channel}"
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveDurableOptions:
@@ -51,11 +49,12 @@ class MoveDurableOptions:
     def for_durable(self, durable: DurableInfo) -> MoveDurableOptions:
         """Return these options with their placeholders filled in. The server fills in the consumer's final name."""
 
-        def filled(template: str | None) -> str | None:
-            return template and template.replace(CHANNEL_PLACEHOLDER, self.channel)
+        def filled(template: str | None, channel: str = self.channel) -> str | None:
+            underscored = self.channel.replace(".", "_")
+            return template and template.replace("{channel}", channel).replace("{channel_}", underscored)
 
         default = "-".join(filter(None, (durable.durable, durable.group))).replace(".", "-")
-        name = self.consumer and self.consumer.replace(CHANNEL_PLACEHOLDER, self.channel.replace(".", "-"))
+        name = filled(self.consumer, self.channel.replace(".", "-"))
         return dataclasses.replace(
             self,
             consumer=name and name.replace("{consumer}", default),

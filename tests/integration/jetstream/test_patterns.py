@@ -84,11 +84,11 @@ def test_one_command_moves_the_durables_of_all_groups_and_back(app: Application)
     for words in ("", "--consumer same"):
         done = app.admin("jetstream", "move-durable", "jobs.eu", "--all", *words.split(), "--yes")
         assert (done.status, done.out.count("would get the same consumer name")) == (1, 2), done
-    push = "move-durable jobs.* work --client two --consumer {channel}_{consumer} --deliver-group q --yes"
+    push = "move-durable jobs.* work --client two --consumer {channel}_{consumer} --deliver-group {channel_} --yes"
     assert results(app, f"{push} --deliver-subject shared", 1) == ["jobs.eu refused", "jobs.us refused"]
     assert results(app, f"{push} --deliver-subject push.{{channel}}") == ["jobs.eu moved", "jobs.us moved"]
     config = app.api("CONSUMER.INFO.jobs-eu.jobs-eu_work")["config"]
-    assert [config[f"deliver_{key}"] for key in ("subject", "group", "policy")] == ["push.jobs.eu", "q", "all"]
+    assert [config[f"deliver_{key}"] for key in ("subject", "group", "policy")] == ["push.jobs.eu", "jobs_eu", "all"]
 
     with Terminal("jetstream", "move-durable", "jobs.*", "--server", app.url, columns=500) as terminal:
         terminal.wait_for(r"This moves 6 durables of 2 channels .*Continue\?")
