@@ -1,15 +1,9 @@
-"""Builds the NATS frames that publish a channel's messages to its mirror stream, and tracks their acks. Pure.
-
-A mirror has one write in flight: a single message, or an atomic batch. Its first frame states the stream's expected
-last sequence, so JetStream stores all of it at the right sequences, or nothing. With two batches in flight, another
-publisher could take the sequences of the first, and JetStream would accept the second.
-"""
+"""Builds the NATS frames that publish a channel's messages to its stream, and reads their headers and acks. Pure."""
 
 import json
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from secrets import token_hex
 from typing import Any, Final, NamedTuple
 
@@ -18,18 +12,11 @@ from server.extensions.jetstream.records.mirror_pb2 import StoredMessage
 from server.nats.lines import hpub_head
 from server.nats.reader import Received, header_value
 
-BATCH_MAX: Final = 1000
-"""JetStream's default limit for the number of messages in an atomic batch."""
-
 BATCH_MIN: Final = 16
 """Fewer messages are written singly, because a stream with one replica creates a file store for each batch."""
 
 BATCH_MAX_BYTES: Final = 1024 * 1024
 
-BATCH_TOO_LARGE: Final = 10199
-
-WRONG_LAST_SEQUENCE: Final = (10071, 10164)
-"""JetStream's error codes for a frame whose expected last sequence is not the stream's."""
 
 HEADERS_MAX_BYTES: Final = 65535
 """JetStream's limit for the size of a message's headers."""
@@ -159,50 +146,6 @@ def _frame_headers(lines: bytes) -> bytes:
 def _frame(head: bytes, lines: bytes, data: bytes) -> bytes:
     headers = _frame_headers(lines)
     return b"%b%d %d\r\n%b%b\r\n" % (head, len(headers), len(headers) + len(data), headers, data)
-
-
-@dataclass(slots=True)
-class BatchSize:
-    """The most messages in a mirror's next batch.
-
-    JetStream refuses a whole batch of which a part would fit, for example into a stream with `discard: new`.
-    """
-
-    count: int = BATCH_MAX
-    limit: int = BATCH_MAX
-    """The size that the NATS server's own limit is not known to forbid. `count` never exceeds it."""
-
-    def note_refusal(self, count: int, code: int) -> None:
-        """Halve the size if JetStream has refused a write of `count` messages, and a smaller one may succeed."""
-        if count > 1 and code and code not in WRONG_LAST_SEQUENCE:
-            self.count = count // 2
-            if code == BATCH_TOO_LARGE:
-                self.limit = self.count
-
-    def note_caught_up(self) -> None:
-        self.count = self.limit
-
-
-@dataclass(slots=True)
-class Window:
-    """Tracks JetStream's ack for the write in flight, by stream sequence."""
-
-    acked: int
-    sent: int
-    error: JetStreamError | None = None
-    """Why the write has failed. The mirror must then reread the stream's state before it sends more."""
-
-    @property
-    def written(self) -> int:
-        """The highest stream sequence that this mirror may have written."""
-        return self.acked if self.error and self.error.code in WRONG_LAST_SEQUENCE else self.sent
-
-    def on_acks(self, received: Received) -> None:
-        try:
-            if self.sent in acked_sequences(received):
-                self.acked = self.sent
-        except JetStreamError as error:
-            self.error = self.error or error
 
 
 def acked_sequences(received: Received) -> list[int]:

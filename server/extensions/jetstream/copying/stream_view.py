@@ -13,6 +13,7 @@ from server.extensions.jetstream.client.streams import CLUSTER_KEY, Info, metada
 from server.extensions.jetstream.copying.frames import HeaderStamp, stamp_of
 from server.extensions.jetstream.copying.resume import StreamView
 from server.extensions.jetstream.copying.runner import Shared
+from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.records.position import (
     NO_ANCHOR,
     Anchor,
@@ -40,13 +41,13 @@ def stored_message(store: Store, channel: Channel, seq: int) -> bytes:
     return messages[0] if first == seq else b""
 
 
-def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> StreamView:
+def view_of(shared: Shared, info: Info, channel: Channel, binding: Binding) -> StreamView:
     """Return the sequence range of `channel`'s mirror stream, with functions that fetch its messages' headers.
 
     `info` must be fresh, because its timestamp is used to convert JetStream's times to this node's clock.
     """
     config, state = info["config"], info["state"]
-    reader = _StampReader(shared, info, channel, offset)
+    reader = _StampReader(shared, info, channel, binding)
     first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
     last_ns = reader.local_ns(time_ns(state["last_ts"]))
     return StreamView(config["name"], first_seq, state["last_seq"], last_ns, reader.read)
@@ -55,11 +56,11 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
 class _StampReader:
     """Fetches the stamps of a mirror stream's messages, with their times converted to this node's clock."""
 
-    def __init__(self, shared: Shared, info: Info, channel: Channel, offset: int) -> None:
+    def __init__(self, shared: Shared, info: Info, channel: Channel, binding: Binding) -> None:
         self._jetstream = shared.jetstream
         self._store = shared.port.store
         self._channel = channel
-        self._offset = offset
+        self._binding = binding
         self._config = info["config"]
         self._name = self._config["name"]
         self._skew_ns = shared.port.shell.wall_ns() - time_ns(info["ts"]) if "ts" in info else 0
@@ -74,7 +75,7 @@ class _StampReader:
         # connection if that exceeds max_payload.
         if not self._is_stream_large:
             return await self._request(seq)
-        size = len(stored_message(self._store, self._channel, seq - self._offset))
+        size = len(stored_message(self._store, self._channel, self._binding.in_channel(seq)))
         if 0 < size <= self._small_bytes:
             return await self._request(seq)
         if self._config["retention"] != "workqueue":

@@ -23,13 +23,7 @@ from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.copying.stream_view import state_of, stored_message, view_of
 from server.extensions.jetstream.mirrors.after_source import past_copies
 from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of, recreations_of
-from server.extensions.jetstream.records.crossing import (
-    CROSSING_KEY,
-    Crossing,
-    begun,
-    current_crossing,
-    union,
-)
+from server.extensions.jetstream.records.crossing import CROSSING_KEY, Crossing, begun, current_crossing, union
 from server.extensions.jetstream.records.mirror_pb2 import Checkpoint
 from server.extensions.jetstream.records.position import SourcePosition
 from server.extensions.jetstream.records.status import BINDING_KEY
@@ -142,7 +136,7 @@ class Reversal:
         """
         port = self.shared.port
         channel = ChannelView(self.channel.last_seq, self._timestamp_of, 0, restored_ns=port.state.restored_ns)
-        stream = view_of(self.shared, info, self.channel, 0)
+        stream = view_of(self.shared, info, self.channel, Binding())
         offset = await until_loaded(port.shell, partial(restored_offset, stream, channel))
         return await kept_to(self.shared.jetstream, info, state_of(info).last, 0) if offset is None else offset
 
@@ -163,7 +157,7 @@ class Reversal:
 
     async def _mirrored_end(self, info: Info, binding: Binding) -> tuple[int, bool]:
         """Return the first channel sequence after the mirrored ones, and whether the stream has nothing after those."""
-        stream = view_of(self.shared, info, self.channel, binding.offset)
+        stream = view_of(self.shared, info, self.channel, binding)
         saved = self._checkpoint()
         last, backup_ns = self.channel.last_seq, self.shared.port.state.restored_ns
         is_known = saved.HasField("confirmed") or (binding_of(self.channel) or binding).is_new

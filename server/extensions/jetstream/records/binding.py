@@ -157,6 +157,10 @@ def phase_of(channel: Channel) -> bytes:
     return channel.extension_state.get(PUBLISHERS_KEY, b"")
 
 
+def checkpoint_of(values: Mapping[str, bytes]) -> pb.Checkpoint:
+    return pb.Checkpoint.FromString(values.get(CHECKPOINT_KEY, b""))
+
+
 def remains_of(values: Mapping[str, bytes]) -> pb.Remains:
     return pb.Remains.FromString(values.get(REMAINS_KEY, b""))
 

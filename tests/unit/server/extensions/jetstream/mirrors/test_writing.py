@@ -1,6 +1,6 @@
 """How a mirror interprets JetStream's publish acks."""
 
-from server.extensions.jetstream.copying.frames import BATCH_TOO_LARGE, BatchSize, Window
+from server.extensions.jetstream.mirrors.writing import BATCH_TOO_LARGE, BatchSize, Window
 from server.nats.reader import Received
 
 REJECTED = b'{"error":{"code":400,"err_code":10071,"description":"wrong last sequence: 11"},"stream":"error","seq":0}'
