@@ -16,6 +16,7 @@ from server.extensions.jetstream.consumers.naming import ConsumerChoice, Durable
 from server.extensions.port import BrokerPort
 from server.protocol.data_api import InvalidValueError
 from server.protocol.data_requests import ConsumerPlan, MoveDurable, PlanDurableMove
+from store.entries.stream_offset import Offset
 from store.machine.state import QueueGroup
 
 _PUSH_KEYS: Final = ("deliver_subject", "deliver_group")
@@ -44,7 +45,8 @@ class ConsumerSetup:
         self._target = target
         self._stream: str = target.stream_config["name"]
         self._origin = origin = DurableIdentity.of(port.options.cluster_id, request.channel, durable)
-        self._last_sent = durable.holders.last if isinstance(durable, QueueGroup) else durable.last_sent
+        last_sent = durable.holders.last if isinstance(durable, QueueGroup) else durable.last_sent
+        self._first_unsent = Offset(target.offset).in_stream(last_sent + 1)
 
         name, position = target.choice.name, target.position
         limits = port.limits_of(request.channel)
@@ -81,7 +83,7 @@ class ConsumerSetup:
                 await _check_unused_subject(jetstream, config["deliver_subject"], others)
             if choice.action == "replace":
                 notes.append("the existing consumer of this name is deleted, and its position and settings are lost")
-            next_seq, pending = position.first, position.unacked_before(self._last_sent + self._target.offset + 1)
+            next_seq, pending = position.first, position.unacked_before(self._first_unsent)
             declarable = can_reset(self._target.stream_config, position)
 
         return ConsumerPlan(

@@ -9,6 +9,7 @@ from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying.frames import stamp_of
 from server.extensions.jetstream.copying.stream_view import find_boundary, state_of
 from server.extensions.jetstream.records.mirror_pb2 import Remains
+from store.entries.stream_offset import Offset
 
 logger = logging.getLogger(__name__)
 
@@ -30,7 +31,7 @@ async def kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> i
 
 async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains:
     """Return `remains`, a deleted channel's record of losses, plus mirrored messages that the stream has since lost."""
-    result, offset = copy(remains), remains.offset
+    result, offset = copy(remains), Offset(remains.offset)
     if remains.end and remains.stream == info["config"]["name"]:
         kept = await kept_to(jetstream, info, remains.end, remains.time_ns)
         result.end = 0
@@ -42,8 +43,8 @@ async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains
             result.lost += remains.end - kept
 
             # Messages before `start` had another offset. Their channel sequences are unknown, so they are only counted.
-            first = max(kept + 1 - offset, remains.start, 1)
-            last = remains.end - offset
+            first = max(offset.in_channel(kept + 1), remains.start, 1)
+            last = offset.in_channel(remains.end)
             if first <= last:
                 result.lost_ranges.extend((first, last))
     return result

@@ -62,7 +62,7 @@ async def resume(binding: Binding, stream: StreamView, channel: ChannelView) -> 
     If its `blocked_at` is set, the stream ends with another publisher's message, and the mirror must not write.
     """
     last, stamp = stream.last_seq, await stream.stamp_of(stream.last_seq)
-    seq, blocked_at = last - binding.offset, binding.blocked_at
+    seq, blocked_at = binding.in_channel(last), binding.blocked_at
     bound = replace(binding, stream=stream.name, is_new=False, blocked_at=0)
     is_copy = seq >= binding.start and _is_copy(binding, channel, seq, stamp, stream.stored_ns)
     if stamp is not None and not is_copy and _is_foreign(binding, channel, seq, stamp):
@@ -100,7 +100,7 @@ def _is_foreign(binding: Binding, channel: ChannelView, seq: int, stamp: HeaderS
     if 0 < binding.copied_to < binding.start and seq <= binding.copied_to:  # a source has copied it to the channel
         return False
     if stamp.sequence is None:
-        return not stamp.is_marker and seq + binding.offset != channel.copied
+        return not stamp.is_marker and binding.in_stream(seq) != channel.copied
     if binding.blocked_at:
         return seq >= binding.blocked_at
     return 0 < channel.sole_writer_ns < stamp.timestamp_ns - CLOCK_SLACK_NS
@@ -129,25 +129,26 @@ async def _last_in_backup(stream: StreamView, channel: ChannelView) -> tuple[int
 
 async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: HeaderStamp | None) -> int:
     """Return the last channel sequence that a diverged stream also has. `last` is the stamp of its last message."""
-    offset, newest = binding.offset, [(stream.last_seq, last)]
+    newest = [(stream.last_seq, last)]
     if channel.restored_ns:
         newest.append(await _last_in_backup(stream, channel))
     for seq, stamp in newest:  # the binding may have been restored from before a change of the offset
         own = stamp.sequence if stamp and stamp.sequence and stamp.sequence <= channel.last_seq else 0
-        if stamp and binding.start <= own != seq - offset and 0 < channel.timestamp_of(own) == stamp.timestamp_ns:
+        is_elsewhere = binding.start <= own != binding.in_channel(seq)
+        if stamp and is_elsewhere and 0 < channel.timestamp_of(own) == stamp.timestamp_ns:
             return own
     was_mirrored = bool(binding.stream) or (not binding.is_new and last is not None and last.sequence is not None)
     horizon_ns = (last is not None and last.timestamp_ns) or stream.stored_ns
 
     async def is_common(seq: int) -> bool:
-        if (stamp := await stream.stamp_of(seq + offset)) is not None:
+        if (stamp := await stream.stamp_of(binding.in_stream(seq))) is not None:
             return _is_copy(binding, channel, seq, stamp, 0)
         own_ns = channel.timestamp_of(seq)
         is_older = own_ns <= horizon_ns if own_ns else not channel.is_newer(seq, stream.stored_ns)
         return was_mirrored and seq <= channel.written and is_older
 
     # The common messages precede all others. The part that the stream still has is better evidence, so it comes first.
-    end, kept = min(channel.last_seq, stream.last_seq - offset - 1), stream.first_seq - offset
+    end, kept = min(channel.last_seq, binding.in_channel(stream.last_seq - 1)), binding.in_channel(stream.first_seq)
     for first, top in ((max(binding.start, kept), end), (binding.start, min(end, kept - 1))):
         if (common := await _bisect(first, top, is_common)) >= first:
             return common

@@ -29,6 +29,7 @@ from server.extensions.jetstream.sources.source import Source
 from server.extensions.rollback import ConsumerFloor, Rollback
 from server.protocol.data_requests import FindConsumerPosition, MoveDurableBack
 from server.protocol.names import is_jetstream_name
+from store.entries.stream_offset import Offset
 from store.machine.state import Refusal
 
 NEEDED_TIMEOUT_S: Final = 8.0
@@ -162,7 +163,7 @@ def _in_channel(floor: int, counterpart: Counterpart, rollback: Rollback) -> int
     mark, channel = rollback.mark, rollback.channel
     if (crossing := crossing_with(channel, counterpart.stream)) is not None:
         mirrored = (binding_of(channel) or Binding()).offset
-        passed = passed_in_channel(crossing, floor, mirrored if mark is None else max(mirrored, mark.offset))
+        passed = passed_in_channel(crossing, floor, Offset(mirrored if mark is None else max(mirrored, mark.offset)))
         if passed is not None:
             return passed
     return floor - max(counterpart.present_offset(), counterpart.offset if mark is None else mark.offset)

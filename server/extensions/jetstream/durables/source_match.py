@@ -132,7 +132,7 @@ class SourceMatch:
         if position.first < binding.start:
             # The binding's offset does not apply there, and no record is left of an earlier crossing (O1342).
             return DurablePosition(1)
-        return DurablePosition(consumer_start(crossing, position.first, binding.offset))
+        return DurablePosition(consumer_start(crossing, position.first, binding))
 
     def may_have_gaps(self, position: DurablePosition) -> bool:
         """Return whether other subjects may explain why a backlog differs from the stream."""

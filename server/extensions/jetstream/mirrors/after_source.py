@@ -8,10 +8,7 @@ from server.extensions.jetstream.copying import stream_view
 from server.extensions.jetstream.copying.lost_end import kept_to
 from server.extensions.jetstream.copying.stream_view import state_of
 from server.extensions.jetstream.records.binding import Binding
-from server.extensions.jetstream.records.crossing import (
-    crossing_of,
-    with_losses_unmirrored,
-)
+from server.extensions.jetstream.records.crossing import crossing_of, with_losses_unmirrored
 from server.extensions.jetstream.records.position import position_in
 from store.machine.state import Channel
 
@@ -42,7 +39,7 @@ async def past_copies(jetstream: JetStream, info: Info, channel: Channel, bindin
         if crossing and crossing.channel_last > copied_before and kept < crossing.stream_last:
             binding = crossing.with_owed(binding)  # JetStream has lost appended copies, which no mirror writes again
         if binding.stream == stream:
-            binding = _with_lost_end(binding, kept, min(position.passed, position.copied_to + binding.offset))
+            binding = _with_lost_end(binding, kept, min(position.passed, binding.in_stream(position.copied_to)))
         position = replace(position, passed=kept)
     offset, start = position.passed - position.copied_to, position.copied_to + 1
     origin = min(binding.origin, position.passed + 1)
@@ -55,7 +52,7 @@ def _with_lost_end(binding: Binding, kept: int, end: int) -> Binding:
 
     They can include mirrored messages, which a mirror that continues after the source's copies does not write again.
     """
-    first = max(kept + 1, binding.start + binding.offset)
+    first = max(kept + 1, binding.in_stream(binding.start))
     if first > end:
         return binding
     return with_losses_unmirrored(binding.with_loss(first, end), first)

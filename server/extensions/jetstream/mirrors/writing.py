@@ -28,7 +28,6 @@ from server.extensions.jetstream.copying.frames import (
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.copying.stages import BridgeState
 from server.extensions.jetstream.mirrors.ledger import REMOVED, Ledger
-from server.extensions.jetstream.records.binding import checkpoint_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from store.files.room import SHORTAGE
@@ -103,8 +102,7 @@ class Writer:
     """The writing side of one mirror. It sets `wakeup` at each reply. The asynchronous methods raise JetStreamError."""
 
     def __init__(self, shared: Shared, ledger: Ledger, wakeup: asyncio.Event) -> None:
-        confirmed = checkpoint_of(ledger.channel.extension_state).confirmed
-        position = ledger.binding.in_stream(max(confirmed, ledger.binding.start - 1))
+        position = ledger.binding.confirmed_to(ledger.channel.extension_state)
         self.window = Window(position, position)
         self.batch_size = BatchSize()
         self._port = shared.port

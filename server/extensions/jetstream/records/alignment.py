@@ -11,6 +11,7 @@ from server.extensions.jetstream.records.crossed_positions import consumer_start
 from server.extensions.jetstream.records.crossing import Crossing
 from server.extensions.jetstream.records.position import SourcePosition, StreamState
 from store.entries.operations import MoveMark
+from store.entries.stream_offset import HasOffset, Offset
 from store.machine.state import Channel
 
 
@@ -36,19 +37,19 @@ class Alignment:
             binding = Binding()
         return cls(stream, last, offset, binding, crossing_with(channel, stream), position)
 
-    def in_stream(self, seq: int, earlier_offset: int | None = None) -> int:
+    def in_stream(self, seq: int, earlier: HasOffset | None = None) -> int:
         """Return the stream sequence below which the stream has none of the channel's messages from `seq` on.
 
-        `earlier_offset` applies before the mirror's start, which a restore moves. Without it, the result is 0 there.
+        `earlier` applies before the mirror's start, which a restore moves. Without it, the result is 0 there.
         """
         seq = min(seq, self.last + 1)
         if seq < self.binding.start:
-            return 0 if earlier_offset is None else seq + earlier_offset
+            return 0 if earlier is None else earlier.in_stream(seq)
         if self.crossing is not None and seq <= self.crossing.channel_last:
-            return consumer_start(self.crossing, seq, self.binding.offset)
+            return consumer_start(self.crossing, seq, self.binding)
 
         # Each later message that the source has skipped is part of the offset.
-        result = seq + self.offset
+        result = Offset(self.offset).in_stream(seq)
         for first, last in reversed(self.position.losses.ranges if self.position else ()):
             if last >= result:
                 result -= last + 1 - first
@@ -56,11 +57,11 @@ class Alignment:
 
     def passed_to(self, floor: int, mark: MoveMark) -> int:
         """Return the channel sequence up to which a consumer has passed everything, if it resumes at `floor`."""
-        passed = floor - self.offset
+        passed = Offset(self.offset).in_channel(floor)
         if passed < self.binding.start:
-            passed = floor - max(self.offset, mark.offset)
+            passed = min(passed, mark.in_channel(floor))
         if self.crossing is not None:
-            crossed = passed_in_channel(self.crossing, floor, max(self.binding.offset, mark.offset))
+            crossed = passed_in_channel(self.crossing, floor, Offset(max(self.binding.offset, mark.offset)))
             passed = passed if crossed is None else crossed
         return min(passed - 1, self.last)
 
@@ -75,4 +76,4 @@ class Alignment:
         """Return False if the stream has lost its end or was recreated. `first_ns` is the time of its first message."""
         # The creation time alone would not do, because a stream that is restored or edited can get a new one.
         is_same = self.has_seen(state.created_ns) or self.has_seen(first_ns)
-        return is_same and state.last >= self.last + self.offset
+        return is_same and state.last >= Offset(self.offset).in_stream(self.last)

@@ -6,7 +6,7 @@ stream, and can later switch back.
 """
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Any, Final
@@ -14,7 +14,7 @@ from typing import Any, Final
 from server.extensions.jetstream.client.names import candidates
 from server.extensions.jetstream.records import mirror_pb2 as pb
 from server.extensions.jetstream.records.position import position_in
-from server.extensions.jetstream.records.status import BINDING_KEY, SHOWN_RANGES_MAX, Losses, count_of
+from server.extensions.jetstream.records.status import BINDING_KEY, SHOWN_RANGES_MAX, Losses, count_of, ranges_of
 from server.protocol.bridge_status import BridgeStatus, Ranges
 from store.entries.stream_offset import HasOffset
 from store.machine.extension_state import KEPT_PREFIX, PUBLISHERS_KEY
@@ -78,11 +78,11 @@ class Binding(HasOffset):
     def ended(self, first: int, last: int) -> Binding:
         """Return this binding marked as reversed, with the channel sequences `first` to `last` never mirrored."""
         unmirrored = (self.unmirrored + ((first, last),) * (first <= last))[-SHOWN_RANGES_MAX:]
-        return replace(self, reversed_at=first, unmirrored=unmirrored, losses=self.losses.before(first + self.offset))
+        return replace(self, reversed_at=first, unmirrored=unmirrored, losses=self.losses.before(self.in_stream(first)))
 
     def mirrored_to(self, stream: str) -> int | None:
         """Return the last mirrored stream sequence if the mirror to `stream` has been reversed, or else None."""
-        return self.reversed_at - 1 + self.offset if self.reversed_at and self.stream == stream else None
+        return self.in_stream(self.reversed_at - 1) if self.reversed_at and self.stream == stream else None
 
     def status(self, values: Mapping[str, bytes], channel: str, stream: str, **progress: Any) -> BridgeStatus:
         """Return a mirror's or source's status, with all losses in this binding and in the extension state `values`.
@@ -100,14 +100,18 @@ class Binding(HasOffset):
         status.lost_sequences = own.ranges
         status.opposite_sequences = opposite.ranges
         status.unmirrored = self.unmirrored
-        status.deleted_sequences = _pairs(deleted.lost_ranges)
+        status.deleted_sequences = ranges_of(deleted.lost_ranges)[-SHOWN_RANGES_MAX:]
         return status
+
+    def confirmed_to(self, values: Mapping[str, bytes]) -> int:
+        """Return the stream sequence after which a mirror continues, judging by the checkpoint in `values`."""
+        return self.in_stream(max(checkpoint_of(values).confirmed, self.start - 1))
 
     def first_uncopied(self, values: Mapping[str, bytes], stream: str, acked: int) -> int:
         """Return the first channel sequence that belongs in `stream` and follows its confirmed sequence `acked`."""
         copied_to = position_in(values, stream).copied_to
         start = copied_to + 1 if copied_to > self.copied_to else self.start
-        return max(acked + 1 - self.offset, start, 1 if self.stream else self.origin)
+        return max(self.in_channel(acked + 1), start, 1 if self.stream else self.origin)
 
     def remains(
         self, values: Mapping[str, bytes], stream: str, first: int, last: int, *, end: int, time_ns: int
@@ -118,8 +122,8 @@ class Binding(HasOffset):
         `time_ns` are fields of the record.
         """
         remains, position = remains_of(values), position_in(values, stream)
-        known, unconfirmed = self.losses.before(first + self.offset), ((first, max(last, first - 1)),)
-        shifted = ((max(low - self.offset, self.start), high - self.offset) for low, high in known.ranges)
+        known, unconfirmed = self.losses.before(self.in_stream(first)), ((first, max(last, first - 1)),)
+        shifted = ((max(self.in_channel(low), self.start), self.in_channel(high)) for low, high in known.ranges)
         remains.lost += known.count + count_of(self.unmirrored + unconfirmed)
         for low, high in (*self.unmirrored, *shifted, *unconfirmed):
             remains.lost_ranges.extend((low, high) if low <= high else ())
@@ -148,8 +152,8 @@ def binding_of(channel: Channel) -> Binding | None:
         return None
     record = pb.Binding.FromString(value)
     scalars = {name: getattr(record, name) for name in _SCALARS}
-    losses = Losses(record.lost, _pairs(record.lost_ranges))
-    return Binding(losses=losses, unmirrored=_pairs(record.unmirrored), **scalars)
+    losses = Losses(record.lost, ranges_of(record.lost_ranges)[-SHOWN_RANGES_MAX:])
+    return Binding(losses=losses, unmirrored=ranges_of(record.unmirrored)[-SHOWN_RANGES_MAX:], **scalars)
 
 
 def phase_of(channel: Channel) -> bytes:
@@ -180,8 +184,7 @@ def abandoned(channel: Channel, last: int, time_ns: int) -> pb.Remains | None:
     if binding is None or binding.reversed_at:
         return None
     stream = binding.stream or candidates(channel.name)[0]
-    acked = max(pb.Checkpoint.FromString(values.get(CHECKPOINT_KEY, b"")).confirmed, binding.start - 1) + binding.offset
-    first = binding.first_uncopied(values, stream, acked)
+    first = binding.first_uncopied(values, stream, binding.confirmed_to(values))
     if first <= last:
         logger.warning(
             'Channel "%s" was deleted while its mirror was not configured: stream "%s" may lack its messages %d to %d',
@@ -189,7 +192,3 @@ def abandoned(channel: Channel, last: int, time_ns: int) -> pb.Remains | None:
         )  # fmt: skip
     remains = binding.remains(values, stream, first, last, end=0, time_ns=time_ns)
     return remains if remains.lost or remains.copied else None
-
-
-def _pairs(numbers: Sequence[int]) -> Ranges:
-    return tuple(zip(numbers[::2], numbers[1::2], strict=True))[-SHOWN_RANGES_MAX:]

@@ -7,14 +7,14 @@ Owed messages stay in the binding's losses until the crossing finishes (O1333). 
 does not know this record, therefore reports them.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final
 
 from server.extensions.jetstream.records import mirror_pb2 as pb
 from server.extensions.jetstream.records.binding import Binding, binding_of
-from server.extensions.jetstream.records.status import SHOWN_RANGES_MAX, Losses, count_of
+from server.extensions.jetstream.records.status import SHOWN_RANGES_MAX, Losses, count_of, ranges_of
 from server.protocol.bridge_status import Ranges
 from store.entries.ranges import Ranges as SequenceSet
 from store.machine.state import Channel
@@ -74,7 +74,7 @@ class Crossing:
 
     def without_owed(self, binding: Binding) -> Binding:
         """Return `binding` without the owed messages among its losses, except for those that were given up."""
-        displaced, backlog = self._split(difference(self.owed, self.given_up), binding.offset)
+        displaced, backlog = self._split(binding)
         listed = difference(binding.losses.ranges, displaced)
         losses = Losses(max(binding.losses.count - count_of(displaced), count_of(listed)), listed[-SHOWN_RANGES_MAX:])
         return replace(binding, losses=losses, unmirrored=_shortened(difference(binding.unmirrored, backlog)))
@@ -83,15 +83,15 @@ class Crossing:
         """Return `binding` with all owed messages among its losses, as it was before this crossing finished."""
         if self.is_open:
             return binding
-        displaced, backlog = self._split(difference(self.owed, self.given_up), binding.offset)
+        displaced, backlog = self._split(binding)
         for first, last in displaced:
             binding = binding.with_loss(first, last)
         return replace(binding, unmirrored=_shortened(union(binding.unmirrored, backlog)))
 
-    def _split(self, ranges: Ranges, offset: int) -> tuple[Ranges, Ranges]:
-        """Return the displaced messages in `ranges` by stream sequence, and the backlog by channel sequence."""
-        end = self.reversed_at
-        displaced = tuple((first + offset, min(last, end - 1) + offset) for first, last in ranges if first < end)
+    def _split(self, binding: Binding) -> tuple[Ranges, Ranges]:
+        """Return the displaced messages by stream sequence, and the backlog by channel sequence, unless given up."""
+        ranges, end, in_stream = difference(self.owed, self.given_up), self.reversed_at, binding.in_stream
+        displaced = tuple((in_stream(first), in_stream(min(last, end - 1))) for first, last in ranges if first < end)
         return displaced, tuple((max(first, end), last) for first, last in ranges if last >= end)
 
     def encode(self) -> bytes:
@@ -116,7 +116,7 @@ def stored_crossing(channel: Channel) -> Crossing | None:
         return None
     record = pb.Crossing.FromString(value)
     scalars = {name: getattr(record, name) for name in _SCALARS}
-    return Crossing(owed=_pairs(record.owed), given_up=_pairs(record.given_up), **scalars)
+    return Crossing(owed=ranges_of(record.owed), given_up=ranges_of(record.given_up), **scalars)
 
 
 def crossing_of(channel: Channel) -> Crossing | None:
@@ -142,7 +142,7 @@ def with_losses_unmirrored(binding: Binding, first: int) -> Binding:
     They then survive a change of the offset.
     """
     later = difference(binding.losses.ranges, ((0, first - 1),))
-    in_channel = ((low - binding.offset, high - binding.offset) for low, high in later)
+    in_channel = ((binding.in_channel(low), binding.in_channel(high)) for low, high in later)
     unmirrored = _shortened(union(binding.unmirrored, in_channel))
     return replace(binding, losses=binding.losses.before(first), unmirrored=unmirrored)
 
@@ -164,7 +164,3 @@ def _shortened(ranges: Ranges) -> Ranges:
         smallest = sorted(gaps, key=lambda gap: gap[1] - gap[0])[: len(ranges) - SHOWN_RANGES_MAX]
         ranges = union(ranges, smallest)
     return ranges
-
-
-def _pairs(numbers: Sequence[int]) -> Ranges:
-    return tuple(zip(numbers[::2], numbers[1::2], strict=True))

@@ -1,5 +1,6 @@
 """Data types for the status of copying between channels and JetStream streams, for the data API and the metrics."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -34,6 +35,11 @@ class Losses:
     def before(self, seq: int) -> Losses:
         ranges = tuple((first, min(last, seq - 1)) for first, last in self.ranges if first < seq)
         return Losses(self.count - count_of(self.ranges) + count_of(ranges), ranges)
+
+
+def ranges_of(bounds: Sequence[int]) -> Ranges:
+    """Return the ranges that a record stores as the first and the last sequence of each."""
+    return tuple(zip(bounds[::2], bounds[1::2], strict=True))
 
 
 def count_of(ranges: Ranges) -> int:

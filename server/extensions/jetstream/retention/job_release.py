@@ -62,8 +62,8 @@ def progress_after(before: JobProgress, mark: MoveMark, reading: StreamReading, 
         return unchanged._replace(hold=_waiting_for(consumer))
 
     # This server purges only what the channel no longer has, so somebody else has removed any other job.
-    job = max(oldest, reading.restored_to + 1, mark.accepted_to + 1, mark.stream_seq - mark.offset)
-    is_removed = job <= passed_to and alignment.in_stream(job, mark.offset) <= state.removed_to
+    job = max(oldest, reading.restored_to + 1, mark.accepted_to + 1, mark.in_channel(mark.stream_seq))
+    is_removed = job <= passed_to and alignment.in_stream(job, mark) <= state.removed_to
     # With `interest` retention, JetStream itself removes the finished jobs, but all others with a deleted consumer.
     removes_finished = stream["config"]["retention"] != "limits" and before.created in ("", consumer["created"])
     if is_removed and not removes_finished:

@@ -4,9 +4,8 @@ All sequences here are channel sequences, unless their names say otherwise.
 """
 
 from server.broker.channels import Uncopied
-from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of, phase_of, recreations_of
+from server.extensions.jetstream.records.binding import Binding, binding_of, checkpoint_of, phase_of, recreations_of
 from server.extensions.jetstream.records.crossing import Crossing, crossing_of, current_crossing
-from server.extensions.jetstream.records.mirror_pb2 import Checkpoint
 from server.extensions.jetstream.records.position import position_in
 from server.extensions.jetstream.records.status import count_of
 from store.entries.operations import MoveMark
@@ -20,8 +19,9 @@ def uncopied_behind_source(channel: Channel, stream: str) -> Uncopied:
         return Uncopied()
     if not binding.reversed_at:
         values = channel.extension_state
-        confirmed = Checkpoint.FromString(values.get(CHECKPOINT_KEY, b"")).confirmed
-        return Uncopied(stream, binding.first_uncopied(values, stream, confirmed + binding.offset))
+        return Uncopied(
+            stream, binding.first_uncopied(values, stream, binding.in_stream(checkpoint_of(values).confirmed))
+        )
 
     crossing = crossing_of(channel)
     if crossing is None or not crossing.is_open:
@@ -35,7 +35,7 @@ def surplus_behind_source(channel: Channel, mark: MoveMark) -> int:
     The stream lacks that many: it was recreated or has lost its end, or clients have published to the channel.
     """
     passed = position_in(channel.extension_state, mark.stream).passed
-    return max(channel.last_seq + mark.offset - passed, 0)
+    return max(mark.in_stream(channel.last_seq) - passed, 0)
 
 
 def lasting_surplus(channel: Channel, mark: MoveMark) -> int:
@@ -79,13 +79,13 @@ def before_losses(last: int, binding: Binding, mark: MoveMark, first_stored: int
 
     A loss does not count if it precedes the consumer's start, was accepted, or is no longer in the channel either.
     """
-    ignored_to = max(mark.stream_seq - mark.offset - 1, mark.accepted_to, first_stored - 1)
+    ignored_to = max(mark.in_channel(mark.stream_seq - 1), mark.accepted_to, first_stored - 1)
 
     lost = []
     for stream_first, stream_last in binding.losses.ranges:
         # Messages before the binding's start were mirrored with an earlier offset.
-        offset = binding.offset if stream_first >= binding.start + binding.offset else mark.offset
-        lost.append((stream_first - offset, stream_last - offset))
+        offset = binding if stream_first >= binding.in_stream(binding.start) else mark
+        lost.append((offset.in_channel(stream_first), offset.in_channel(stream_last)))
     # Only the latest ranges are listed, so any earlier message may be lost too.
     if lost and binding.losses.count > count_of(binding.losses.ranges):
         lost.append((1, lost[0][0] - 1))

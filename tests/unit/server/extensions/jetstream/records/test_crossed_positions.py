@@ -11,6 +11,7 @@ from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.records.crossed_positions import consumer_start, passed_in_channel
 from server.extensions.jetstream.records.crossing import CROSSING_KEY, Crossing
 from server.extensions.jetstream.records.status import BINDING_KEY
+from store.entries.stream_offset import Offset
 
 OFFSET = 100
 CHANNEL = "abcdeXY"
@@ -23,7 +24,7 @@ CROSSING = Crossing(stream_first=103, stream_last=107, channel_last=7)
 @pytest.mark.spec("O1342")
 @pytest.mark.parametrize("first", range(1, 8))
 def test_consumer_receives_all_that_the_durable_needs(first):
-    start = consumer_start(CROSSING, first, OFFSET)
+    start = consumer_start(CROSSING, first, Offset(OFFSET))
     assert set(CHANNEL[first - 1 :]) <= set(STREAM[start - OFFSET - 1 :])
     assert start >= min(first, 3) + OFFSET, "it repeats messages from before the crossing"
 
@@ -31,14 +32,14 @@ def test_consumer_receives_all_that_the_durable_needs(first):
 @pytest.mark.spec("O1342")
 @pytest.mark.parametrize("floor", range(101, 108))
 def test_rollback_passes_only_what_the_consumer_has_processed(floor):
-    passed = passed_in_channel(CROSSING, floor, OFFSET)
+    passed = passed_in_channel(CROSSING, floor, Offset(OFFSET))
     assert CHANNEL[: passed - 1] == STREAM[: min(floor - OFFSET - 1, 2)]
 
 
 @pytest.mark.spec("O1342")
 def test_present_offset_applies_only_after_a_finished_crossing():
-    assert passed_in_channel(CROSSING, 108, OFFSET) is None
-    assert passed_in_channel(replace(CROSSING, channel_last=0), 108, OFFSET) == 3
+    assert passed_in_channel(CROSSING, 108, Offset(OFFSET)) is None
+    assert passed_in_channel(replace(CROSSING, channel_last=0), 108, Offset(OFFSET)) == 3
 
 
 @pytest.mark.spec("O1342")
