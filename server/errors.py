@@ -25,6 +25,7 @@ Attributes hold the details for programs. `str()` returns the message for people
 """
 
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import Final
 
 LINE_SHOWN_MAX: Final = 128
@@ -37,8 +38,39 @@ def os_reason(error: OSError) -> str:
     return reason[:1].lower() + reason[1:]
 
 
+class Cause(StrEnum):
+    """The cause of a JetStream bridge error, by what the operator can do about it. A released value never changes."""
+
+    TRANSIENT = "transient"
+    """Something has changed meanwhile, or has not finished yet: retry."""
+    POSSIBLE_LOSS = "possible_loss"
+    """Messages could be lost: prevent that, or accept it with `--accept-loss` or `--force`."""
+    ARGUMENT = "argument"
+    """The command's options or its channel do not fit: change them."""
+    SETTING = "setting"
+    """A setting of the server, the stream or the consumer does not fit: change it."""
+    PREREQUISITE = "prerequisite"
+    """Another step must come first, such as stopping publishers or letting a consumer catch up."""
+    JETSTREAM_FULL = "jetstream_full"
+    """JetStream has reached its storage limit: free space, or raise the limit."""
+    JETSTREAM_UNAVAILABLE = "jetstream_unavailable"
+    """JetStream does not respond, or the stream has no leader: wait, or recover it."""
+
+
 class ServerError(Exception):
     """The base class of all errors that the server raises deliberately."""
+
+    def __init__(self, text: str, cause: Cause | None = None) -> None:
+        super().__init__(text)
+        self._cause = cause
+
+    @property
+    def cause(self) -> Cause | None:
+        """The error's own cause, or else that of the error from which it was raised."""
+        origin = self.__cause__
+        if self._cause is None and isinstance(origin, ServerError) and origin is not self:
+            return origin.cause
+        return self._cause
 
 
 class ConfigError(ServerError):
@@ -60,8 +92,8 @@ class OptionError(ConfigError):
 class RequestError(ServerError):
     """The server refuses a client request. `wire_text` is sent verbatim, because clients compare it (B120)."""
 
-    def __init__(self, wire_text: str, *, field: str, value: object) -> None:
-        super().__init__(f"{wire_text} ({field}={value!r})")
+    def __init__(self, wire_text: str, cause: Cause | None = None, *, field: str, value: object) -> None:
+        super().__init__(f"{wire_text} ({field}={value!r})", cause)
         self.wire_text = wire_text
         self.field = field
         self.value = value

@@ -1,17 +1,18 @@
-"""Carries the code of a data API error from a request's handler to its reply."""
+"""Carries the code and the cause of a data API error from a request's handler to its reply."""
 
 from dataclasses import dataclass
 
-from server.errors import RequestError
+from server.errors import Cause, RequestError
 from server.protocol.error_codes import CodedRequestError, ErrorCode, protocol_code
 from store.machine.state import Refusal
 
 
 @dataclass(frozen=True, slots=True)
 class CodedRefusal(Refusal):
-    """A refusal whose code cannot be found from one of the streaming protocol's fixed texts."""
+    """A refusal that has a cause, or whose code cannot be found from one of the streaming protocol's fixed texts."""
 
     code: ErrorCode
+    cause: Cause | None = None
 
 
 def refusal_of(error: RequestError) -> Refusal:
@@ -21,5 +22,6 @@ def refusal_of(error: RequestError) -> Refusal:
 
 
 def error_reply(refusal: Refusal) -> dict[str, object]:
-    code = refusal.code if isinstance(refusal, CodedRefusal) else protocol_code(refusal.text)
-    return {"error": refusal.text, "code": code}
+    if not isinstance(refusal, CodedRefusal):
+        return {"error": refusal.text, "code": protocol_code(refusal.text)}
+    return {"error": refusal.text, "code": refusal.code} | ({"cause": refusal.cause} if refusal.cause else {})

@@ -1,6 +1,7 @@
 """The wire format of the data API, through which administration tools read and change stored data. Pure.
 
 A request is a JSON object on the subject of its verb. The reply is `{"result": …}` or `{"error": "text", "code": …}`.
+An error of the JetStream bridge may also have a `cause`, which is a value of `server.errors.Cause`.
 The server and `stan-admin` share one model for each request and result, in `server/protocol/data_requests.py`.
 """
 
@@ -20,7 +21,7 @@ from pydantic import (
     model_validator,
 )
 
-from server.errors import RequestError, ServerError
+from server.errors import Cause, RequestError, ServerError
 from server.protocol.error_codes import CodedRequestError, ErrorCode
 
 PREFIX: Final = "_STAN.data"
@@ -53,7 +54,8 @@ class InvalidValueError(RequestError):
     """A field of a request is invalid. The message names the field, its value and the allowed values."""
 
     def __init__(self, name: str, value: object, allowed: str) -> None:
-        super().__init__(f"{name} cannot be {format_value(value)}, allowed: {allowed}", field=name, value=value)
+        text = f"{name} cannot be {format_value(value)}, allowed: {allowed}"
+        super().__init__(text, Cause.ARGUMENT, field=name, value=value)
 
     def __str__(self) -> str:
         return self.wire_text

@@ -3,7 +3,7 @@
 from enum import StrEnum
 from typing import Final
 
-from server.errors import RequestError, ServerError
+from server.errors import Cause, RequestError, ServerError
 from server.protocol import responses
 
 
@@ -41,8 +41,8 @@ class CodedRequestError(RequestError):
 class RefusedError(ServerError):
     """A tool has received an error reply. `code` is a plain string, because a newer server may have more codes."""
 
-    def __init__(self, text: str, code: str) -> None:
-        super().__init__(text)
+    def __init__(self, text: str, code: str, cause: Cause | None = None) -> None:
+        super().__init__(text, cause)
         self.code = code
 
 

@@ -54,7 +54,8 @@ class Outcome:
     def of_error(cls, error: ServerError) -> Outcome:
         if isinstance(error, UnknownOutcomeError):
             return cls("unconfirmed", f"{error}. Run the command again", is_failure=True)
-        return cls(REFUSED if isinstance(error, RefusedError) else "failed", str(error), is_failure=True)
+        fields = {"cause": error.cause} if error.cause else {}
+        return cls(REFUSED if isinstance(error, RefusedError) else "failed", str(error), fields, is_failure=True)
 
 
 class ItemBatch:

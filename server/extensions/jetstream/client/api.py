@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from server.config.units import quote
-from server.errors import ServerError, SubjectError
+from server.errors import Cause, ServerError, SubjectError
 from server.nats.link import Link, NoRespondersError
 
 REQUEST_TIMEOUT_S: Final = 5.0
@@ -29,12 +29,19 @@ CONSUMER_LIMIT_REACHED: Final = 10026
 NO_MESSAGE_FOUND: Final = 10037
 STREAM_NOT_FOUND: Final = 10059
 
+_CAUSES: Final = {
+    CLUSTER_UNAVAILABLE: Cause.JETSTREAM_UNAVAILABLE,
+    CONSUMER_LIMIT_REACHED: Cause.SETTING,
+    10023: Cause.JETSTREAM_FULL,  # "insufficient resources"
+    10047: Cause.JETSTREAM_FULL,  # "insufficient storage resources available"
+}
+
 
 class JetStreamError(ServerError):
     """A JetStream operation was refused or timed out. `code` is JetStream's error code, or 0 if there is none."""
 
-    def __init__(self, text: str, code: int = 0) -> None:
-        super().__init__(text)
+    def __init__(self, text: str, code: int = 0, cause: Cause | None = None) -> None:
+        super().__init__(text, cause or _CAUSES.get(code))
         self.code = code
 
 
@@ -59,11 +66,11 @@ class JetStream:
         except SubjectError as error:
             raise JetStreamError(str(error)) from error
         except NoRespondersError as error:
-            raise JetStreamError("JetStream is disabled, or this NATS account is not allowed to use it") from error
+            text = "JetStream is disabled, or this NATS account is not allowed to use it"
+            raise JetStreamError(text, cause=Cause.SETTING) from error
         except TimeoutError as error:  # not every NATS server reports a missing responder (O624)
-            raise JetStreamError(
-                f"JetStream did not respond within {REQUEST_TIMEOUT_S:.0f} s: it may be disabled or have no leader"
-            ) from error
+            text = f"JetStream did not respond within {REQUEST_TIMEOUT_S:.0f} s: it may be disabled or have no leader"
+            raise JetStreamError(text, cause=Cause.JETSTREAM_UNAVAILABLE) from error
         if "error" in answer:
             refusal = error_from_reply(answer["error"])
             if refusal.code == CONSUMER_LIMIT_REACHED and verb.startswith("CONSUMER.CREATE."):
@@ -102,7 +109,7 @@ async def stream_info(jetstream: JetStream, stream: str) -> dict[str, Any]:
     """Return a stream's current `config` and `state`. Raises JetStreamError."""
     info: dict[str, Any] = await jetstream.request(f"STREAM.INFO.{stream}")
     if "cluster" in info and not info["cluster"].get("leader"):  # then any replica replies, even one that is behind
-        raise JetStreamError("the stream has no leader")
+        raise JetStreamError("the stream has no leader", cause=Cause.JETSTREAM_UNAVAILABLE)
     return info
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from server.broker.loading import read_loaded
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream
 from server.extensions.jetstream.client.reading import StreamMessage, read_batches
@@ -118,7 +118,7 @@ class BacklogComparison:
         """Return the first sequence from `seq` on that the channel still has, and some messages from there."""
         channel = self._channel
         if channel.channel_id not in self._port.state.channels_by_id:
-            raise ServerError(f"channel {quote(channel.name)} was deleted or moved in the meantime")
+            raise ServerError(f"channel {quote(channel.name)} was deleted or moved in the meantime", Cause.TRANSIENT)
         seq = max(seq, self._port.first_unexpired(channel))
         if seq > channel.last_seq:
             return seq, []

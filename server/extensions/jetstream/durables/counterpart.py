@@ -3,7 +3,7 @@
 from typing import Protocol
 
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream
 from server.extensions.jetstream.client.reading import StreamMessage
@@ -105,7 +105,9 @@ class _Mirrored:
     def _read_mirror(self) -> int:
         status = self._mirror.bridge_status()
         if status.trouble:
-            raise ServerError(f"channel {quote(self._channel.name)} is not being mirrored: {status.trouble}")
+            raise ServerError(
+                f"channel {quote(self._channel.name)} is not being mirrored: {status.trouble}", Cause.PREREQUISITE
+            )
         self.offset = status.offset
         return min(status.last_sequence - status.offset, self._channel.last_seq)
 
@@ -117,7 +119,7 @@ class _Mirrored:
 
     def check_unchanged(self) -> None:
         if self._mirror.offset != self.offset:
-            raise ServerError("the stream's sequences changed in the meantime: run the command again")
+            raise ServerError("the stream's sequences changed in the meantime: run the command again", Cause.TRANSIENT)
 
     def recorded_losses(self) -> Ranges:
         status = self._mirror.bridge_status()

@@ -18,7 +18,7 @@ from typing import Final
 from server.broker.ingest.batches import Done
 from server.broker.requests.administration import Durable
 from server.config.units import quote
-from server.errors import RequestError, ServerError
+from server.errors import Cause, RequestError, ServerError
 from server.extensions.durable_position import DurablePosition, offline_since_ns
 from server.extensions.jetstream.client.api import JetStreamError, stream_info, time_ns
 from server.extensions.jetstream.client.reading import ConsumerLostError
@@ -129,7 +129,7 @@ class DurableMove:
             return await (self._move() if mark is None else self._repeat(mark))
         except ConsumerLostError as error:
             raise ServerError(
-                f"cannot read the stream through a temporary consumer ({error}): run the command again"
+                f"cannot read the stream through a temporary consumer ({error}): run the command again", Cause.TRANSIENT
             ) from error
 
     # ---- the move of an unmarked durable
@@ -142,7 +142,7 @@ class DurableMove:
         origin = DurableIdentity.of(self._port.options.cluster_id, request.channel, self._durable())
         taken, namesakes = await names_in_use(self._bridge, self._channel, before, origin.default_name())
         if request.consumer is None and len(namesakes) > 1:
-            raise ServerError(same_name_error(origin.default_name(), sorted(namesakes, key=str)))
+            raise ServerError(same_name_error(origin.default_name(), sorted(namesakes, key=str)), Cause.ARGUMENT)
         consumers = await list_other_consumers(self._jetstream, counterpart.stream, taken)
         choice = choose(origin, whole, consumers, taken, wanted=request.consumer, on_conflict=self._on_conflict())
         adopted = consumers[choice.name] if choice.action == "adopt" else None
@@ -214,13 +214,15 @@ class DurableMove:
                 f" sequence {first} on, that consumer {quote(name)} has not acknowledged and the durable may never"
                 f" have received: pass --consumer {shlex.quote(name)} --adopt instead, which repeats at most {repeats}"
                 f" and skips at most {skips} of the durable's messages. If they are processed or not needed, add"
-                f" {'--replace ' * is_unasked}--accept-loss"
+                f" {'--replace ' * is_unasked}--accept-loss",
+                Cause.POSSIBLE_LOSS,
             )
         subject = self._counterpart.subject
         if is_unasked and not is_unused(existing, [subject] if subject else ["", self._channel.name]):
             raise ServerError(
                 f"consumer {quote(name)} exists, but does not match the durable's position: stop its application and"
-                " pass --replace to continue from the durable's position, or pass --consumer with a new name"
+                " pass --replace to continue from the durable's position, or pass --consumer with a new name",
+                Cause.ARGUMENT,
             )
         return skipped
 
@@ -254,7 +256,7 @@ class DurableMove:
         if differences.missing and not self._request.accept_loss:
             loss = self._counterpart.describe_loss(differences.missing, differences.first)
             pronoun = "it" if differences.missing == 1 and self._counterpart.is_offset_recorded else "them"
-            raise ServerError(f"{loss}, or pass --accept-loss to give {pronoun} up")
+            raise ServerError(f"{loss}, or pass --accept-loss to give {pronoun} up", Cause.POSSIBLE_LOSS)
         return differences
 
     async def _compare_again(self, stream: Info, last: int, start: int) -> Differences | None:
@@ -271,7 +273,7 @@ class DurableMove:
         differences = await self._compare(await self._extended(last))
         # The channel may not have received the removed messages yet.
         if (is_cut and not self._request.accept_loss) or differences.start != start:
-            raise ServerError("the stream has removed messages during the move: run the command again")
+            raise ServerError("the stream has removed messages during the move: run the command again", Cause.TRANSIENT)
         return differences
 
     async def _extended(self, last: int) -> int:
@@ -285,7 +287,7 @@ class DurableMove:
         offset = counterpart.offset
         last = await counterpart.align()
         if counterpart.offset != offset:
-            raise ServerError("the stream's sequences changed in the meantime: run the command again")
+            raise ServerError("the stream's sequences changed in the meantime: run the command again", Cause.TRANSIENT)
         return last
 
     # ---- the move of a marked durable
@@ -294,12 +296,11 @@ class DurableMove:
         request, counterpart = self._request, self._counterpart
         moved = f"the durable has already moved to consumer {quote(mark.consumer)} of stream {quote(mark.stream)}"
         if request.replace or request.consumer not in (None, mark.consumer):
-            raise ServerError(f"{moved}: to move it to another, run `move-durable --back` first")
+            raise ServerError(f"{moved}: to move it to another, run `move-durable --back` first", Cause.PREREQUISITE)
         await counterpart.locate()
         if counterpart.stream != mark.stream:
-            raise ServerError(
-                f"{moved}, but the channel's stream is now {quote(counterpart.stream)}: run `move-durable --back` first"
-            )
+            text = f"{moved}, but the channel's stream is now {quote(counterpart.stream)}"
+            raise ServerError(f"{text}: run `move-durable --back` first", Cause.PREREQUISITE)
 
         existing = await read_consumer(self._jetstream, mark.stream, mark.consumer)
         consumers = {mark.consumer: existing} if existing else {}
@@ -325,7 +326,8 @@ class DurableMove:
             raise ServerError(
                 f"consumer {quote(mark.consumer)} of stream {quote(mark.stream)} may skip messages, because it has"
                 f" {setting}: stop its application and make it bind to the consumer by name, then delete the consumer,"
-                " and repeat the move to recreate it at the durable's position"
+                " and repeat the move to recreate it at the durable's position",
+                Cause.SETTING,
             )
 
     async def _recreate(self, mark: MoveMark, updated: MoveMark, consumers: Consumers) -> ConsumerPlan:
@@ -379,7 +381,8 @@ class DurableMove:
                 f"consumer {quote(mark.consumer)} is missing, and stream {quote(mark.stream)} lacks messages that the"
                 " channel has received: it was recreated or has lost its end, or a client has published to the channel."
                 " Run `move-durable --back` and let the old application process them, or pass --accept-loss to give"
-                f" them up"
+                f" them up",
+                Cause.POSSIBLE_LOSS,
             )
         return surplus
 
@@ -391,7 +394,8 @@ class DurableMove:
             raise ServerError(
                 f"consumer {quote(mark.consumer)} is missing, and stream {quote(mark.stream)} now begins at {first},"
                 f" after its start at {position.first}. It may have processed those messages: pass --accept-loss to"
-                f" recreate it at {first}"
+                f" recreate it at {first}",
+                Cause.POSSIBLE_LOSS,
             )
         return removed
 
@@ -426,9 +430,11 @@ class DurableMove:
         """Read the stream again once it has the consumer at `position`, and refuse if it is not the same any more."""
         after = await self._suitable_stream()
         if after["created"] != before["created"]:
-            raise ServerError("the stream was recreated in the meantime: run the command again")
+            raise ServerError("the stream was recreated in the meantime: run the command again", Cause.TRANSIENT)
         if after["state"]["last_seq"] < max(before["state"]["last_seq"], position.last_acked):
-            raise ServerError("the stream has lost its newest messages in the meantime: run the command again")
+            raise ServerError(
+                "the stream has lost its newest messages in the meantime: run the command again", Cause.TRANSIENT
+            )
         return after
 
     def _setup(self, choice: ConsumerChoice, stream: Info, position: DurablePosition, offset: int) -> ConsumerSetup:
@@ -470,17 +476,17 @@ class DurableMove:
         durable = self._offline_durable()
         if _usage(durable) != self._usage:
             text = "the durable was used in the meantime: run the command again"
-            raise RequestError(text, field="id", value=self._request.id)
+            raise RequestError(text, Cause.TRANSIENT, field="id", value=self._request.id)
         return durable
 
     def _offline_durable(self) -> Durable:
         port, name = self._port, self._request.channel
         port.admin.channel_to_change(name, self._channel.channel_id)  # raises if the channel is frozen
         if name in port.state.offered:
-            raise ServerError(CHANNEL_IS_MOVING.text)
+            raise ServerError(CHANNEL_IS_MOVING.text, Cause.TRANSIENT)
         durable = port.admin.offline_durable(name, self._request.id)
         if durable is None:
-            raise RequestError(_VANISHED, field="id", value=self._request.id)
+            raise RequestError(_VANISHED, Cause.TRANSIENT, field="id", value=self._request.id)
         return durable
 
 

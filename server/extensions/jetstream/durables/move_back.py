@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from server.config.units import quote
-from server.errors import RequestError, ServerError
+from server.errors import Cause, RequestError, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream, JetStreamError, if_found, stream_info, time_ns
 from server.extensions.jetstream.client.streams import Info
@@ -62,14 +62,17 @@ async def roll_back(bridge: Bridge, move_lock: asyncio.Lock, request: FindConsum
     if isinstance(source := bridge.running(rollback.channel), Source) and not request.force:
         source.require_active()
     if rollback.mark is None and rollback.wanted is not None and floor.problem and not (is_change or floor.is_absent):
-        raise ServerError(f"cannot read the position of consumer {quote(rollback.wanted)}: {floor.problem}")
+        raise ServerError(
+            f"cannot read the position of consumer {quote(rollback.wanted)}: {floor.problem}", Cause.TRANSIENT
+        )
     result: object = await bridge.port.shell.wait(partial(rollback.finish, floor))
     if not (is_change and floor.deletes) or isinstance(result, Refusal):
         return result
     if problem := floor.problem or await _delete(bridge, move_lock, rollback, floor):
         raise ServerError(
             f"the durable has moved back and can be used, but its consumer may be left ({problem}): run the command"
-            " again to delete it, or with --force to keep it"
+            " again to delete it, or with --force to keep it",
+            Cause.TRANSIENT,
         )
     return result
 

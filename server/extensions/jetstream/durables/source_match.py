@@ -16,7 +16,7 @@ from contextlib import aclosing
 from typing import Final
 
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream, stream_info
 from server.extensions.jetstream.client.reading import PULL_MAX, StreamMessage, read_batches
@@ -62,17 +62,21 @@ class SourceMatch:
     async def locate(self) -> int:
         info = await stream_info(self._jetstream, self.stream)
         if (retention := info["config"]["retention"]) != "limits":
-            raise self._refusal(f'the stream has the retention policy {quote(retention)}, allowed: "limits"')
+            raise self._refusal(
+                f'the stream has the retention policy {quote(retention)}, allowed: "limits"', Cause.SETTING
+            )
         is_confirmed = await self._source.check_now()  # so that its position refers to the present stream
         # A full work queue leaves the position valid, and moving a durable may be what makes room (O1402).
         trouble = self._source.trouble
         if trouble and not (is_confirmed and trouble == FULL_CHANNEL):
-            raise ServerError(f"the source of channel {quote(self._channel.name)} is not copying: {trouble}")
+            raise ServerError(
+                f"the source of channel {quote(self._channel.name)} is not copying: {trouble}", Cause.PREREQUISITE
+            )
 
         last = self._channel.last_seq
         self.offset = self.present_offset()
         if last + self.offset < ((binding_of(self._channel) or Binding()).mirrored_to(self.stream) or 0):
-            raise self._refusal("the source has not passed the mirrored messages yet: try again later")
+            raise self._refusal("the source has not passed the mirrored messages yet: try again later", Cause.TRANSIENT)
         return last
 
     async def align(self) -> int:
@@ -86,7 +90,8 @@ class SourceMatch:
         if crossing is not None and crossing.is_open:
             raise self._refusal(
                 "it is still appending messages that the stream lacks: try again once `stan-admin jetstream status`"
-                " shows that it has finished. `move-publishers` waits for that"
+                " shows that it has finished. `move-publishers` waits for that",
+                Cause.TRANSIENT,
             )
 
     def _crossing_at(self, seq: int) -> Crossing | None:
@@ -98,7 +103,8 @@ class SourceMatch:
         self.check_exchanged()
         if self.present_offset() < self.offset:  # the channel has grown by more than the source has read
             raise ServerError(
-                "a client has published to the channel in the meantime, and the stream lacks that message"
+                "a client has published to the channel in the meantime, and the stream lacks that message",
+                Cause.PREREQUISITE,
             )
 
     def recorded_losses(self) -> Ranges:
@@ -182,5 +188,5 @@ class SourceMatch:
     def _is_selected(self, message: StreamMessage) -> bool:
         return self._source.selects(message.subject) and not is_marker(message)
 
-    def _refusal(self, reason: str) -> ServerError:
-        return ServerError(f"channel {quote(self._channel.name)} has a source, and {reason}")
+    def _refusal(self, reason: str, cause: Cause) -> ServerError:
+        return ServerError(f"channel {quote(self._channel.name)} has a source, and {reason}", cause)

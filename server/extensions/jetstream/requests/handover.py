@@ -11,7 +11,7 @@ from typing import Any
 
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.jetstream.client import stream_limits, streams
 from server.extensions.jetstream.client.api import RECORD_OVERHEAD_BYTES, JetStreamError, stream_info
 from server.extensions.jetstream.client.streams import Info
@@ -57,7 +57,7 @@ async def hand_over(bridge: Bridge, request: PlanHandover | HandOverStream) -> S
     has_source = isinstance(runner, Source)
     is_ready = runner is not None and (has_source or port.receives_dead_letters(channel.name))
     if runner is None or not is_ready or runner.bridge_status().is_switching:
-        raise ServerError("its publishers have not moved: see `stan-admin jetstream progress`")
+        raise ServerError("its publishers have not moved: see `stan-admin jetstream progress`", Cause.PREREQUISITE)
 
     info = await stream_info(jetstream, runner.stream)
     config, limits = info["config"], port.configured_limits(channel.name)
@@ -102,7 +102,7 @@ async def record_settings(port: BrokerPort, channel: Channel, settings: Info) ->
     if settings != finished_settings(channel.extension_state):
         value = json.dumps(settings).encode() if settings else b""
         if isinstance(result := await port.commit(SetExtensionState(channel.channel_id, FINISHED_KEY, value)), Refusal):
-            raise ServerError(f"{result.text}: run the command again")
+            raise ServerError(f"{result.text}: run the command again", Cause.TRANSIENT)
 
 
 async def _check_consumers(bridge: Bridge, info: Info, result: Info, limits: EffectiveLimits) -> None:
@@ -122,7 +122,8 @@ async def _check_consumers(bridge: Bridge, info: Info, result: Info, limits: Eff
         raise ServerError(
             f"stream {quote(name)} has {workers} of the {needed} durable consumers that its queue needs for all"
             ' subjects, so the retention policy "interest" would drop unfinished jobs: create them first, or pass'
-            " --leave"
+            " --leave",
+            Cause.PREREQUISITE,
         )
 
     if evicts and (slowest := min(filter(has_backlog, consumers), key=first_needed, default=None)):
@@ -133,5 +134,6 @@ async def _check_consumers(bridge: Bridge, info: Info, result: Info, limits: Eff
             raise ServerError(
                 f"a max_bytes of {result['max_bytes']} may remove messages that consumer {quote(slowest['name'])} has"
                 f" not acknowledged, because stream {quote(name)} has {state['bytes']} bytes: let it catch up, give the"
-                " stream a max_bytes of your own (nats stream edit), or delete the consumer if it is unused"
+                " stream a max_bytes of your own (nats stream edit), or delete the consumer if it is unused",
+                Cause.PREREQUISITE,
             )

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from server.config.nats_jetstream import SYNC_COST, has_default_sync
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.jetstream.client import stream_limits
 from server.extensions.jetstream.client.api import POLL_INTERVAL_S, JetStreamError, briefly, stream_info
 from server.extensions.jetstream.client.reading import open_consumer
@@ -90,12 +90,12 @@ class PublisherMoves:
             await self._bridge.switches.close(channel)
         await _wait_until(lambda: self._is_moved(channel) or not phase_of(channel))
         if not phase_of(channel):  # the caller would repeat the request, and so undo the other one
-            raise ServerError("another command has moved the publishers back")
+            raise ServerError("another command has moved the publishers back", Cause.PREREQUISITE)
         return self._report(channel, back=False)
 
     def _find(self, request: _Request) -> Channel:
         if request.force and not request.back:
-            raise ServerError("--force is allowed only with --back")
+            raise ServerError("--force is allowed only with --back", Cause.ARGUMENT)
         channel = self._port.admin.channel(request.channel)
         # An entry can be added for a switched channel, and must not prevent its phase from being removed.
         if channel.name in self._port.options.jetstream.sources() and not (request.force and phase_of(channel)):
@@ -103,7 +103,7 @@ class PublisherMoves:
                 f"channel {quote(channel.name)} has a `source` entry, which decides its direction instead: "
                 "remove that from the configuration, and restart"
             )
-            raise ServerError(f"{text}. {_FORCE}" if request.back and phase_of(channel) else text)
+            raise ServerError(f"{text}. {_FORCE}" if request.back and phase_of(channel) else text, Cause.SETTING)
         return channel
 
     # ---- the reply
@@ -151,9 +151,11 @@ class PublisherMoves:
         port, name = self._port, channel.name
         self._bridge.switches.require_here(channel)
         if port.receives_dead_letters(name):
-            raise ServerError("it receives dead letters, and needs only its mirror")
+            raise ServerError("it receives dead letters, and needs only its mirror", Cause.ARGUMENT)
         if not isinstance(mirror := self._bridge.running(channel), Mirror):
-            raise ServerError(f"channel {quote(name)} is not mirrored: add it to jetstream.mirror, and restart")
+            raise ServerError(
+                f"channel {quote(name)} is not mirrored: add it to jetstream.mirror, and restart", Cause.SETTING
+            )
 
         await _require_caught_up(mirror)
         info = await stream_info(self._jetstream, mirror.stream)
@@ -171,7 +173,7 @@ class PublisherMoves:
             mean_max = math.ceil((owed_size.most + unread_size.most) / max(owed + unread, 1))
 
         if refusal := stream_refusal(info, crossing_room.appended_chunk(channel, info, owed + 1, mean)):
-            raise ServerError(refusal)
+            raise ServerError(refusal, Cause.SETTING)
         require_accepted(
             self._bridge.differences(name, info["config"]),
             await displacement_refusal(self._jetstream, channel),
@@ -180,7 +182,7 @@ class PublisherMoves:
             accept_loss=request.accept_loss,
         )
         if refusal := crossing_room.shortage(port, channel, info, owed=owed, unread=unread, mean=mean):
-            raise ServerError(refusal)
+            raise ServerError(refusal, Cause.PREREQUISITE)
         return _Exchange(owed, unread)
 
     async def _require_readable(self, info: Info) -> None:
@@ -217,10 +219,11 @@ class PublisherMoves:
         if not self._bridge.is_mirrored(channel.name):
             raise ServerError(
                 f"no entry of jetstream.mirror matches channel {quote(channel.name)}, so its messages would no longer "
-                "reach the stream: add one, and restart"
+                "reach the stream: add one, and restart",
+                Cause.SETTING,
             )
         if not isinstance(source := self._bridge.running(channel), Source):
-            raise ServerError("the source is starting: run the command again")
+            raise ServerError("the source is starting: run the command again", Cause.TRANSIENT)
         await briefly(source.refresh(), WAIT_S)
         source.require_active()
 
@@ -229,8 +232,12 @@ class PublisherMoves:
         info = await stream_info(self._jetstream, source.stream)
         if info["state"]["last_seq"] != last:
             if _is_crossing(channel):
-                raise ServerError("the channel's messages are still being appended to the stream: try again later")
-            raise ServerError(f"stream {quote(source.stream)} still receives messages: stop its publishers first")
+                raise ServerError(
+                    "the channel's messages are still being appended to the stream: try again later", Cause.TRANSIENT
+                )
+            raise ServerError(
+                f"stream {quote(source.stream)} still receives messages: stop its publishers first", Cause.PREREQUISITE
+            )
         await self._check_lowered_limits(channel, info)
 
         def has_caught_up() -> bool:
@@ -239,7 +246,7 @@ class PublisherMoves:
         await briefly(source.refresh(), WAIT_S)
         await _wait_until(lambda: has_caught_up() or bool(source.state.error))
         if not has_caught_up():
-            raise ServerError(f"the source has not caught up: {source.trouble or 'try again later'}")
+            raise ServerError(f"the source has not caught up: {source.trouble or 'try again later'}", Cause.TRANSIENT)
 
     async def _check_lowered_limits(self, channel: Channel, info: Info) -> None:
         """Refuse to let the new mirror lower the stream's limits below what a consumer may still need."""
@@ -250,7 +257,8 @@ class PublisherMoves:
             raise ServerError(
                 f"the mirror would lower {' and '.join(lowered)} of stream {quote(stream)} to the channel's, which can"
                 f" remove messages that consumer {quote(slowest['name'])} has not acknowledged: let it catch up, or"
-                " raise the channel's limits and reload"
+                " raise the channel's limits and reload",
+                Cause.PREREQUISITE,
             )
 
 
@@ -281,11 +289,15 @@ async def _require_caught_up(mirror: Mirror) -> None:
     except TimeoutError as error:
         reason = mirror.state.error or "JetStream is slow or does not respond"
         text = f"the mirror has not caught up within {WAIT_S:.0f} s: {reason}"
-        raise ServerError(f"{text}. Run the command again when `jetstream status` shows a small lag") from error
+        raise ServerError(
+            f"{text}. Run the command again when `jetstream status` shows a small lag", Cause.TRANSIENT
+        ) from error
     except JetStreamError as error:
         if not mirror.is_blocked:
             text = f"the mirror has not caught up: {mirror.trouble or 'it has stopped'}"
-            raise ServerError(f"{text}. Run the command again when `jetstream status` shows no error") from error
+            raise ServerError(
+                f"{text}. Run the command again when `jetstream status` shows no error", Cause.TRANSIENT
+            ) from error
 
 
 async def _wait_until(condition: Callable[[], bool]) -> None:
