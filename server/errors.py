@@ -66,10 +66,9 @@ class ServerError(Exception):
 
     @property
     def cause(self) -> Cause | None:
-        """The error's own cause, or else that of the error from which it was raised."""
-        origin = self.__cause__
-        if self._cause is None and isinstance(origin, ServerError) and origin is not self:
-            return origin.cause
+        """The error's own cause, or else that of the error whose handler has raised it, as when advice is added."""
+        if self._cause is None and isinstance(self.__context__, ServerError):
+            return self.__context__.cause
         return self._cause
 
 

@@ -23,6 +23,8 @@ class BridgeStatus(Reply):
     """The number of messages that have not been copied yet. None until a source has learnt its stream's state."""
     trouble: str
     """The error that currently prevents copying, or "" if copying works."""
+    cause: str = ""
+    """The `server.errors.Cause` of `trouble`, or "" if it has none. A leader of 0.16.0 never sends it."""
     warning: str = ""
     """A problem that does not stop copying, or ""."""
     offset: int = 0

@@ -22,7 +22,7 @@ def test_tree_in_the_docstring_matches_the_class_hierarchy() -> None:
     actual = {
         name: cls.__bases__[0].__name__
         for name, cls in inspect.getmembers(errors, inspect.isclass)
-        if cls.__module__ == errors.__name__
+        if cls.__module__ == errors.__name__ and issubclass(cls, Exception)
     }
     assert parents == actual
 

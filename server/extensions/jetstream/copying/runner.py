@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
 from server.config.nats_jetstream import fsyncs_each_write
-from server.errors import RequestError, ServerError
+from server.errors import Cause, RequestError, ServerError
 from server.extensions.jetstream.client import stream_limits, streams
 from server.extensions.jetstream.client.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStream, JetStreamError, stream_info
 from server.extensions.jetstream.client.reading import ConsumerLostError
@@ -103,6 +103,7 @@ class Runner(ABC):
         self.state = BridgeState()
         self._error_type: type[Exception] | None = None
         """The type of the exception that `state.error` describes, unless that is empty."""
+        self._error_cause: Cause | None = None
         self._shared = shared
         self._port = shared.port
         self._jetstream = shared.jetstream
@@ -136,6 +137,12 @@ class Runner(ABC):
         if not self._jetstream.link.connection.is_connected:
             return NOT_CONNECTED
         return self.state.error or ("" if self.is_checked else self.UNCHECKED)
+
+    @property
+    def cause(self) -> str:
+        """The cause of `trouble`, or "" if it has none."""
+        is_last_error = self.state.error and self.trouble == self.state.error
+        return self._error_cause.value if self._error_cause and is_last_error else ""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -190,6 +197,7 @@ class Runner(ABC):
     def _note_error(self, error: ServerError | CorruptionError) -> None:
         """Learn from the error that has ended a stage. `state` does not count it yet."""
         self._error_type = type(error)
+        self._error_cause = error.cause if isinstance(error, ServerError) else None
 
     async def _act_for_waiters(self) -> None:
         async with self._check_slots or nullcontext():  # at startup, all mirrors would query JetStream at once

@@ -119,6 +119,7 @@ class Mirror(Runner):
         lag = max(self.binding.in_stream(channel.last_seq) - acked, 0)
         lag = lag if self.is_checked else min(lag, channel.count)
         progress = {"last_sequence": acked, "lag": lag, "trouble": self.trouble, "offset": self.offset}
+        progress["cause"] = self.cause
         progress["warning"] = self._warning
         progress["phase"] = phase_of(channel).decode()
         return self.binding.status(channel.extension_state, self.name, self.stream, direction="to", **progress)

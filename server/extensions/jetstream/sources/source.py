@@ -168,6 +168,7 @@ class Source(Runner):
         elif self._seen is not None:
             lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))
         progress = {"direction": "from", "last_sequence": passed, "lag": lag, "trouble": self.trouble}
+        progress["cause"] = self.cause
         progress["subject"] = self._selection.subject
         progress["warning"] = ". ".join(filter(None, (self._limits_error, self._weakness)))
 

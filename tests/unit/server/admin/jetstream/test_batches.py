@@ -8,6 +8,7 @@ import typer
 
 from server.admin.access.retries import UnknownOutcomeError
 from server.admin.jetstream.batches import SKIPPED, ItemBatch, Outcome, Subject
+from server.errors import Cause
 from server.protocol.error_codes import RefusedError
 
 pytestmark = pytest.mark.spec("O1360")
@@ -30,6 +31,10 @@ def run(batch, *names):
     except typer.Exit as end:
         return end.exit_code
     return 0
+
+
+def test_json_shows_the_cause_of_a_refusal():
+    assert Outcome.of_error(RefusedError("no", "refused", Cause.SETTING)).fields == {"cause": "setting"}
 
 
 def test_failures_stop_no_other_item_and_a_note_is_printed_once(capsys):

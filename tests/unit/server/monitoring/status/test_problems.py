@@ -7,7 +7,6 @@ import pytest
 from server.admin.views.status import sentence
 from server.cluster.catch_up.progress import NO_SPACE, CatchUpProgress
 from server.extensions.jetstream.records.status import STARTING
-from server.extensions.jetstream.requests.reports import TIMED_OUT
 from server.monitoring.node_status import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import (
     Facts,
@@ -69,19 +68,17 @@ def test_advice_for_a_node_that_copies_messages(copy, advice):
 
 
 @pytest.mark.parametrize(
-    ("trouble", "ending"),
+    ("cause", "ending"),
     [
-        ("insufficient resources", "after-a-full-disk`"),
-        ("insufficient storage resources available", "after-a-full-disk`"),
-        ("the stream has no leader", "after-a-power-failure`"),
-        ("JetStream did not respond within 5 s: it may be disabled or have no leader", "after-a-power-failure`"),
-        ("JetStream system temporarily unavailable", "after-a-power-failure`"),
-        (TIMED_OUT, "after-a-power-failure`"),
-        ("the channel was deleted or has moved", "`stan-admin jetstream status` and the log"),
+        ("jetstream_full", "after-a-full-disk`"),
+        ("jetstream_unavailable", "after-a-power-failure`"),
+        ("of_a_later_release", "`stan-admin jetstream status` and the log"),
+        ("", "`stan-admin jetstream status` and the log"),
     ],
 )
-def test_advice_for_a_stopped_mirror_depends_on_its_error(trouble, ending):
-    mirror = BridgeStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=0, trouble=trouble)
+def test_advice_for_a_stopped_mirror_depends_only_on_the_cause(cause, ending):
+    trouble = "insufficient resources"
+    mirror = BridgeStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=0, trouble=trouble, cause=cause)
     leader = LeaderFacts(copies=[mirror])
     (problem,), _ = find_problems(Facts(own=A, leader=leader))
     assert problem.kind == "copy_stopped"

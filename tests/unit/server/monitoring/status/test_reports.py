@@ -87,6 +87,13 @@ def test_warning_of_a_mirror_reaches_the_other_nodes():
     assert (problem.kind, problem.severity, problem.text, omitted) == ("mirror_warning", "warning", "small", 0)
 
 
+def test_cause_of_a_stopped_mirror_reaches_the_other_nodes():
+    mirror = BridgeStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=0, trouble="a", cause="setting")
+    reports = NodeReports(b"", "subject")
+    reports.receive(reports.encode(NodeReport(NODE, LeaderFacts(copies=[mirror])), 2000), 0)
+    assert reports.current(0)["a"].leader.copies == [mirror]
+
+
 @pytest.mark.spec("O1353")
 @pytest.mark.parametrize(
     ("fields", "phases"),

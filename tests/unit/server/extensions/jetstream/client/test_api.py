@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from server.extensions.jetstream.client import api
-from server.extensions.jetstream.client.api import JetStream, JetStreamError
+from server.extensions.jetstream.client.api import JetStream, JetStreamError, error_from_reply
 from server.nats.dial import Security
 from server.nats.link import Link
 from tests.support.network.nats_process import NatsProcess
@@ -47,3 +47,14 @@ async def test_request_timeout_error_suggests_that_jetstream_is_disabled(
                 await JetStream(link).request("INFO")
         finally:
             await link.close()
+
+
+@pytest.mark.parametrize(
+    ("code", "cause"),
+    [(10008, "jetstream_unavailable"), (10023, "jetstream_full"), (10047, "jetstream_full"), (10059, None)],
+)
+def test_cause_follows_from_the_code_and_survives_an_explanation(code, cause):
+    error = error_from_reply({"err_code": code, "description": "reworded"})
+    explained = JetStreamError("cannot create the stream")
+    explained.__context__ = error
+    assert error.cause == explained.cause == cause

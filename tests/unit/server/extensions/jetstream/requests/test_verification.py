@@ -122,7 +122,9 @@ def test_requests_that_do_not_fit_the_channel_are_refused(bridge: Bridge, fields
 def test_verifying_a_mirror_is_refused_if_its_stream_has_no_leader(bridge: Bridge) -> None:
     """Without a leader, any replica may describe the stream, even one that lags behind."""
     bridge.cluster = {}
-    assert "the stream has no leader" in refusal(bridge.leader, VERB, **EVERYTHING)
+    send(bridge.leader, VERB, **EVERYTHING)
+    reply = {"error": "the stream has no leader", "code": "refused", "cause": "jetstream_unavailable"}
+    assert answers(bridge.leader) == [reply]
 
 
 @pytest.mark.spec("O751")
