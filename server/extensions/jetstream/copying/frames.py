@@ -1,8 +1,11 @@
-"""Builds the NATS frames that publish a channel's messages to its stream, and reads their headers and acks. Pure."""
+"""Builds the NATS frames that publish a channel's messages to its stream, and reads their headers and acks. Pure.
+
+`Framer` is the mirror's. A crossing appends messages with the same functions, but with other headers.
+"""
 
 import json
 from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from secrets import token_hex
 from typing import Any, Final, NamedTuple
@@ -11,12 +14,12 @@ from server.extensions.jetstream.client.api import RECORD_OVERHEAD_BYTES, JetStr
 from server.extensions.jetstream.records.mirror_pb2 import StoredMessage
 from server.nats.lines import hpub_head
 from server.nats.reader import Received, header_value
+from store.entries.stream_offset import HasOffset
 
 BATCH_MIN: Final = 16
 """Fewer messages are written singly, because a stream with one replica creates a file store for each batch."""
 
 BATCH_MAX_BYTES: Final = 1024 * 1024
-
 
 HEADERS_MAX_BYTES: Final = 65535
 """JetStream's limit for the size of a message's headers."""
@@ -24,6 +27,7 @@ HEADERS_MAX_BYTES: Final = 65535
 FILE_RECORD_MAX_BYTES: Final = 32 * 1024 * 1024
 """The largest record that a file stream stores, whatever `max_payload` allows."""
 
+_HEADERS: Final = b"NATS/1.0\r\n%b\r\n"
 _STAMP: Final = b"Stan-Sequence: %d\r\nStan-Timestamp: %d\r\n%b"
 
 _BATCH_HEADERS_BYTES: Final = 128
@@ -47,12 +51,13 @@ class HeaderStamp(NamedTuple):
 
 
 def stamp_of(headers: bytes, stored_ns: int = 0) -> HeaderStamp:
-    sequence, timestamp = (header_value(headers, name) or b"" for name in (b"Stan-Sequence", b"Stan-Timestamp"))
+    sequence, timestamp_ns = header_number(headers, b"Stan-Sequence"), header_number(headers, b"Stan-Timestamp")
     is_marker = header_value(headers, b"Nats-Marker-Reason") is not None
-    return HeaderStamp(_number(sequence), _number(timestamp) or 0, stored_ns, is_marker)
+    return HeaderStamp(sequence, timestamp_ns or 0, stored_ns, is_marker)
 
 
-def _number(digits: bytes) -> int | None:
+def header_number(headers: bytes, name: bytes) -> int | None:
+    digits = header_value(headers, name) or b""
     return int(digits) if digits.isdigit() and len(digits) <= 20 else None
 
 
@@ -76,7 +81,21 @@ def message_max_bytes(max_payload: int, config: Mapping[str, Any], subject: str)
     return int(min(size for size in sizes if size > 0))
 
 
-class Framer:
+def first_fitting(choices: Iterable[bytes], data: bytes, max_bytes: int) -> bytes | None:
+    """Return the first choice of header lines with which a message fits `max_bytes`, or None if there is none."""
+    return next((lines for lines in choices if _fits(len(_HEADERS % lines), data, max_bytes)), None)
+
+
+def _fits(header_bytes: int, data: bytes, max_bytes: int) -> bool:
+    return header_bytes <= HEADERS_MAX_BYTES and header_bytes + len(data) <= max_bytes
+
+
+def frame_of(head: bytes, lines: bytes, data: bytes) -> bytes:
+    headers = _HEADERS % lines
+    return b"%b%d %d\r\n%b%b\r\n" % (head, len(headers), len(headers) + len(data), headers, data)
+
+
+class Framer(HasOffset):
     """Builds the frames for one stream. All its sequence arguments are channel sequences."""
 
     def __init__(self, subject: str, inbox: str, stream: bytes, offset: int, max_bytes: int) -> None:
@@ -92,7 +111,7 @@ class Framer:
         for seq, stored in enumerate(map(StoredMessage.FromString, messages), first):
             reply, data = stored.reply, stored.data
             lines = _STAMP % (seq, stored.timestamp, reply and reply_header(reply))
-            if not self._fits(len(lines) + spare, data):
+            if not _fits(len(lines) + spare, data, self.max_bytes):
                 break
             result.append((lines, data))
         return result
@@ -100,12 +119,11 @@ class Framer:
     def alone(self, seq: int, message: bytes) -> tuple[bytes, bool] | None:
         """Return the frame of a large message, and whether it has all headers, or None if it is too large."""
         stored = StoredMessage.FromString(message)
-        reply, bare = stored.reply and reply_header(stored.reply), b"Stan-Sequence: %d\r\n" % seq
-        whole = _STAMP % (seq, stored.timestamp, reply) + self._expected_stream
-        for lines in (whole, bare + reply, bare):
-            if self._fits(len(self._condition(seq) + lines) + len(_frame_headers(b"")), stored.data):
-                return _frame(self._head, self._condition(seq) + lines, stored.data), lines is whole
-        return None
+        reply = stored.reply and reply_header(stored.reply)
+        bare = self._condition(seq) + b"Stan-Sequence: %d\r\n" % seq
+        whole = self._condition(seq) + _STAMP % (seq, stored.timestamp, reply) + self._expected_stream
+        lines = first_fitting((whole, bare + reply, bare), stored.data, self.max_bytes)
+        return None if lines is None else (frame_of(self._head, lines, stored.data), lines is whole)
 
     def placeholders(self, first: int, last: int, start: int) -> list[Record]:
         """Return empty records, marked `Stan-Lost`, that keep the sequences aligned where messages are missing.
@@ -119,7 +137,7 @@ class Framer:
         """Return the frames of one write. It has only the first record if there are too few for a batch."""
         if len(records) < BATCH_MIN and sum(len(data) for _, data in records[1:]) < BATCH_MAX_BYTES // 4:
             lines, data = records[0]
-            return [_frame(self._head, self._condition(first) + lines + self._expected_stream, data)]
+            return [frame_of(self._head, self._condition(first) + lines + self._expected_stream, data)]
 
         condition = self._condition(first) + self._expected_stream
         batch = b"Nats-Batch-Id: %b\r\nNats-Batch-Sequence: %%d\r\n" % token_hex(6).encode()
@@ -128,24 +146,12 @@ class Framer:
             head, lines = self._silent_head, condition + lines + batch % number
             if number == len(records):
                 head, lines = self._head, lines + b"Nats-Batch-Commit: 1\r\n"
-            result.append(_frame(head, lines, data))
+            result.append(frame_of(head, lines, data))
             condition = b""
         return result
 
     def _condition(self, first: int) -> bytes:
-        return b"Nats-Expected-Last-Sequence: %d\r\n" % (first + self.offset - 1)
-
-    def _fits(self, header_bytes: int, data: bytes) -> bool:
-        return header_bytes <= HEADERS_MAX_BYTES and header_bytes + len(data) <= self.max_bytes
-
-
-def _frame_headers(lines: bytes) -> bytes:
-    return b"NATS/1.0\r\n%b\r\n" % lines
-
-
-def _frame(head: bytes, lines: bytes, data: bytes) -> bytes:
-    headers = _frame_headers(lines)
-    return b"%b%d %d\r\n%b%b\r\n" % (head, len(headers), len(headers) + len(data), headers, data)
+        return b"Nats-Expected-Last-Sequence: %d\r\n" % self.in_stream(first - 1)
 
 
 def acked_sequences(received: Received) -> list[int]:

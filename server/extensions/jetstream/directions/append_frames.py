@@ -14,25 +14,26 @@ from server.errors import NatsUnavailableError
 from server.extensions.jetstream.client.api import NOT_CONNECTED, REQUEST_TIMEOUT_S, JetStreamError
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying.frames import (
-    HEADERS_MAX_BYTES,
     acked_sequences,
+    first_fitting,
+    frame_of,
+    header_number,
     message_max_bytes,
     reply_header,
 )
 from server.extensions.jetstream.records.mirror_pb2 import StoredMessage
 from server.nats.lines import hpub_head
 from server.nats.link import Link, new_inbox
-from server.nats.reader import Received, header_value
+from server.nats.reader import Received
 from server.protocol.sublist import Sublist
 
-_REQUIRED: Final = b"NATS/1.0\r\nStan-Appended: %d\r\nStan-Timestamp: %d\r\n"
+_REQUIRED: Final = b"Stan-Appended: %d\r\nStan-Timestamp: %d\r\n"
 _OPTIONAL: Final = b"Nats-Msg-Id: stan.%d.%d\r\nNats-Expected-Stream: %b\r\n"
 
 
 def appended_sequence(headers: bytes) -> int:
     """Return the channel sequence in the headers of an appended copy, or 0 for any other message."""
-    digits = header_value(headers, b"Stan-Appended") or b""
-    return int(digits) if digits.isdigit() and len(digits) <= 20 else 0
+    return header_number(headers, b"Stan-Appended") or 0
 
 
 def subject_of(config: Info, prefix: str, channel: str) -> str:
@@ -58,12 +59,9 @@ def framed(seq: int, message: bytes, stream: str, max_bytes: int) -> bytes | Non
     stored = StoredMessage.FromString(message)
     optional = _OPTIONAL % (seq, stored.timestamp, stream.encode())
     reply = stored.reply and reply_header(stored.reply)
-    for more in (optional + reply, reply, optional, b""):
-        headers = _REQUIRED % (seq, stored.timestamp) + more + b"\r\n"
-        size = len(headers) + len(stored.data)
-        if len(headers) <= HEADERS_MAX_BYTES and size <= max_bytes:
-            return b"%d %d\r\n%b%b\r\n" % (len(headers), size, headers, stored.data)
-    return None
+    choices = (_REQUIRED % (seq, stored.timestamp) + more for more in (optional + reply, reply, optional, b""))
+    lines = first_fitting(choices, stored.data, max_bytes)
+    return None if lines is None else frame_of(b"", lines, stored.data)
 
 
 async def publish(link: Link, config: Info, subject: str, messages: Mapping[int, bytes]) -> tuple[int, list[int]]:
