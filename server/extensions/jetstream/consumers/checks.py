@@ -5,7 +5,14 @@ from collections.abc import Container
 from server.config.units import quote
 from server.extensions.jetstream.client.api import time_ns
 from server.extensions.jetstream.client.streams import Info
-from server.extensions.jetstream.consumers.descriptions import FINISHED, STATE, Consumers, metadata_of, next_of
+from server.extensions.jetstream.consumers.descriptions import (
+    FINISHED,
+    STATE,
+    Consumers,
+    is_attached,
+    metadata_of,
+    next_of,
+)
 from server.extensions.jetstream.copying.stream_view import state_of
 from store.entries.operations import MoveMark
 
@@ -97,12 +104,9 @@ def is_idle(consumer: Info, mark: MoveMark) -> bool:
 def newest_in_use(consumers: Consumers, moved: Container[str]) -> Info | None:
     """Return the newest durable consumer that an application has created and used, other than those in `moved`."""
     durables = (one for name, one in consumers.items() if one["config"].get("durable_name") and name not in moved)
-    used = (
-        one for one in durables if one["delivered"]["consumer_seq"] or one.get("num_waiting") or one.get("push_bound")
-    )
-    return max(
-        (one for one in used if not metadata_of(one, STATE)), key=lambda one: time_ns(one["created"]), default=None
-    )
+    used = (one for one in durables if one["delivered"]["consumer_seq"] or is_attached(one))
+    foreign = (one for one in used if not metadata_of(one, STATE))
+    return max(foreign, key=lambda one: time_ns(one["created"]), default=None)
 
 
 def first_needed(consumer: Info) -> int:

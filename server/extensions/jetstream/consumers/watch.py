@@ -14,14 +14,13 @@ from server.extensions.jetstream.client.api import (
     RETRY_DELAYS_S,
     STREAM_NOT_FOUND,
     JetStreamError,
-    if_found,
     stream_info,
     time_ns,
 )
 from server.extensions.jetstream.client.stream_limits import is_trimmed
 from server.extensions.jetstream.client.streams import Info, channel_of
 from server.extensions.jetstream.consumers.checks import count_dropped, is_idle, newest_in_use, skipping_setting
-from server.extensions.jetstream.consumers.creation import CONSUMER_NOT_FOUND, list_consumers
+from server.extensions.jetstream.consumers.creation import list_consumers, read_consumer
 from server.extensions.jetstream.consumers.descriptions import Consumers, is_finished
 from server.extensions.jetstream.copying.guarantees import explained
 from server.extensions.jetstream.copying.runner import Shared
@@ -91,8 +90,7 @@ class MovedConsumers:
 
     async def read(self, mark: MoveMark) -> Info | None:
         """Return a moved durable's consumer, or None if it is missing. Raises JetStreamError."""
-        request = self._jetstream.request(f"CONSUMER.INFO.{mark.stream}.{mark.consumer}")
-        consumer = await if_found(request, CONSUMER_NOT_FOUND)
+        consumer = await read_consumer(self._jetstream, mark.stream, mark.consumer)
         return consumer if consumer and is_finished(consumer) else None
 
     async def watch(self) -> None:
