@@ -43,20 +43,27 @@ class Binding(HasOffset):
     offset: int = 0
     """A message's stream sequence minus its channel sequence. It can be negative if the mirror was once reversed."""
     start: int = 1
-    """The first channel sequence to which `offset` applies. Earlier messages were mirrored with another offset."""
+    """The first channel sequence to which `offset` applies, 1 or more. Earlier messages had another offset."""
     origin: int = 1
     """The first stream sequence whose absence is a loss. Earlier messages were gone before mirroring began."""
     is_new: bool = False
     """Whether the channel is known to have no message in any stream. It is False once `stream` is set."""
     blocked_at: int = 0
-    """The channel sequence at which mirroring is blocked because another publisher wrote to the stream, or 0."""
+    """The channel sequence at which mirroring is blocked because another publisher wrote to the stream, or 0.
+
+    It is never below `start`. A reversal leaves it set, so it describes the present only while `reversed_at` is 0.
+    """
     losses: Losses = field(default_factory=Losses)
+    """The messages that the stream lacks, by stream sequence. The ranges ascend, and do not overlap."""
     copied_to: int = 0
-    """The channel sequence of the last message that a source copied, which the mirror must not write back."""
+    """The source's `copied_to` that `offset` allows for. A higher one in the source's position calls for a new offset.
+
+    It is below `start`, so that the mirror does not write those messages back, unless the stream was recreated.
+    """
     reversed_at: int = 0
-    """The first channel sequence that had not been mirrored when the mirror was reversed. It is 0 while mirroring."""
+    """The first channel sequence that was not mirrored at the reversal, `start` or more. It is 0 while mirroring."""
     unmirrored: Ranges = ()
-    """The ranges of channel sequences that the stream lacked, or had lost, when the direction changed."""
+    """The channel sequences that the stream lacked, or had lost, at a change of direction. `losses` omits them."""
     is_first: bool = False
     """Whether it is certain that this cluster has never mirrored another channel with this name."""
 

@@ -32,23 +32,30 @@ class Crossing:
     """The messages that a channel owes its stream, and how far the source has appended them."""
 
     stream: str = ""
+    """`Binding.stream` when the crossing began."""
     reversed_at: int = 0
     """`Binding.reversed_at` when the crossing began. An open crossing is void once the binding has another value."""
     owed: Ranges = ()
-    """The channel sequences that the stream lacked, in ascending order.
+    """The channel sequences that the stream lacked, as 1 to `OWED_RANGES_MAX` ascending ranges.
 
     They are the mirror's backlog. In a crossing that 0.16.0 began, displaced messages can precede it.
     """
     next: int = 0
-    """The channel sequence below which every owed message has been appended or given up."""
+    """The channel sequence below which every owed message has been appended or given up.
+
+    It is never below the first owed message, and falls only if JetStream loses copies (`rewound`).
+    """
     given_up: Ranges = ()
-    """The owed messages that were too large, or removed from the channel before they could be appended."""
+    """The owed messages that were too large, or removed from the channel before they could be appended.
+
+    A rewind keeps them. Beyond `SHOWN_RANGES_MAX` ranges, they also include the messages between the closest ones.
+    """
     stream_first: int = 0
-    """The first stream sequence that another publisher took."""
+    """The first stream sequence that another publisher took. The old offset applies only before it."""
     stream_last: int = 0
-    """The stream sequence of the last appended copy, or `stream_first - 1` before the first."""
+    """The stream sequence of the last appended copy, or `stream_first - 1` before the first. It is never lower."""
     channel_last: int = 0
-    """The channel's last sequence when the crossing finished, or 0 while it is open."""
+    """The channel's last sequence when the crossing finished, or 0 while it is open. A rewind opens it again."""
 
     @property
     def is_open(self) -> bool:

@@ -69,20 +69,24 @@ class SourcePosition:
     anchor: Anchor = NO_ANCHOR
     """The message after which copying continues."""
     passed: int = 0
-    """The sequence up to which every message is copied, skipped or counted as lost."""
+    """The sequence up to which every message is copied, skipped or counted as lost.
+
+    It falls only if the stream has lost its end, or has been recreated or replaced with another.
+    """
     highest: int = 0
-    """The highest sequence ever taken from the stream."""
+    """The highest sequence ever taken from the stream. It stays when `passed` falls, and so can be above it."""
     newest_ns: int = 0
-    """The highest timestamp ever taken from the stream, or the stream's creation time before that."""
+    """The highest timestamp ever taken from the stream, or the stream's creation time before that. It never falls."""
     is_exact: bool = False
     """Whether the anchor is the last message taken. Otherwise it was searched for, and old messages may follow it."""
     holes: int = 0
     """How many missing messages ahead do not count as lost, as they were deleted before the source first started."""
     holes_to: int = 0
-    """The stream's last sequence when the source first started."""
+    """The stream's last sequence when the source first started. No later message counts among `holes`."""
     losses: Losses = field(default_factory=Losses)
+    """The messages that were not copied, by stream sequence. The ranges can overlap if sequences were reused."""
     copied_to: int = 0
-    """The channel sequence of the last message that was copied. A mirror continues after it."""
+    """The channel sequence of the last message that was copied or appended. A mirror continues after it."""
 
     def has_taken(self, message: StreamMessage) -> bool:
         """Return whether the message is old, judging by its sequence and timestamp. Used when the anchor is gone."""

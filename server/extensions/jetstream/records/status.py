@@ -23,8 +23,9 @@ class Losses:
     """The messages that a mirror or source could not copy."""
 
     count: int = 0
+    """The number of lost messages. It exceeds the number in `ranges` once older ranges have been dropped."""
     ranges: Ranges = ()
-    """The first and last sequence of the most recent ranges of lost messages, oldest first."""
+    """The first and last sequence of the latest `SHOWN_RANGES_MAX` ranges of lost messages, oldest first."""
 
     def plus(self, first: int, last: int) -> Losses:
         count, ranges = self.count + last - first + 1, self.ranges
