@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Literal, NamedTuple
 
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client import names
 from server.extensions.jetstream.consumers.descriptions import (
@@ -106,18 +106,22 @@ def choose(
 
     name = finished[0] if finished else wanted or origin.default_name()
     if name in taken:
-        raise ServerError(f"consumer {quote(name)} belongs to another durable: pass --consumer with a new name")
+        raise ServerError(
+            f"consumer {quote(name)} belongs to another durable: pass --consumer with a new name", Cause.ARGUMENT
+        )
     if name not in existing or name in leftovers:
         return ConsumerChoice(name, "create", leftovers)
 
     if on_conflict != "replace" and not is_finished(existing[name]):
         raise ServerError(
             f"consumer {quote(name)} was left unfinished by an interrupted move: stop its application, and pass"
-            " --replace"
+            " --replace",
+            Cause.ARGUMENT,
         )
     if on_conflict is None and DurableIdentity.read(existing[name]) not in (None, origin):
         raise ServerError(
             f"consumer {quote(name)} exists, but was created for another durable: pass --consumer with a new name,"
-            " or --replace to delete it"
+            " or --replace to delete it",
+            Cause.ARGUMENT,
         )
     return ConsumerChoice(name, on_conflict or "replace", leftovers)

@@ -4,7 +4,7 @@ from typing import Final
 
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client import names
 from server.extensions.jetstream.consumers.descriptions import Config
@@ -72,11 +72,14 @@ def push_settings(origin: DurableIdentity, name: str, template: str, group: str 
     if not is_inbox(subject) or subject.startswith(("$", "_STAN.")):
         raise ServerError(
             f"deliver subject cannot be {quote(subject)}, allowed: a subject without whitespace, wildcards or empty"
-            " tokens that does not begin with $ or _STAN."
+            " tokens that does not begin with $ or _STAN.",
+            Cause.ARGUMENT,
         )
     if group is not None:
         if not is_inbox(queue := group.replace(CONSUMER_PLACEHOLDER, name)):
-            raise ServerError(f"deliver group cannot be {quote(queue)}, allowed: a name without spaces or wildcards")
+            raise ServerError(
+                f"deliver group cannot be {quote(queue)}, allowed: a name without spaces or wildcards", Cause.ARGUMENT
+            )
         return {"deliver_subject": subject, "deliver_group": queue}
     if not origin.queue_group:
         return {"deliver_subject": subject}

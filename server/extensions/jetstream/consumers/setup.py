@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from server.broker.requests.administration import Durable
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import JetStream
 from server.extensions.jetstream.client.streams import Info
@@ -127,7 +127,8 @@ class ConsumerSetup:
             if getattr(self._request, key) is not None and self._config[key] != actual.get(key):
                 raise ServerError(
                     f"consumer {quote(name)} already replaces this durable, but its {key} is not {self._config[key]}."
-                    " It may be in use, so it is not changed: edit or delete it, or omit the option"
+                    " It may be in use, so it is not changed: edit or delete it, or omit the option",
+                    Cause.ARGUMENT,
                 )
 
 

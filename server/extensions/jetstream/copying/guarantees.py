@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple, Self
 
 from server.config.channel_limits import EffectiveLimits
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.jetstream.client.replicas import Replicas
 from server.extensions.port import BrokerPort
 from store.machine.extension_state import values_of
@@ -98,7 +98,7 @@ def require_accepted(found: list[str], *refusals: str, accept_loss: bool) -> Non
     if found:
         refusals = (f"{explained(found)}. Change that, or pass --accept-loss", *refusals)
     if any(refusals) and not accept_loss:
-        raise ServerError(". Also, ".join(filter(None, refusals)))
+        raise ServerError(". Also, ".join(filter(None, refusals)), Cause.POSSIBLE_LOSS)
 
 
 def explained(found: list[str]) -> str:

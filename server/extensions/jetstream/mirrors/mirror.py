@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from server.config.channel_limits import EffectiveLimits
+from server.errors import Cause
 from server.extensions.jetstream.client.api import NOT_CONNECTED, POLL_INTERVAL_S, JetStreamError, stream_info
 from server.extensions.jetstream.client.stream_creation import Destination
 from server.extensions.jetstream.client.stream_limits import apply_limits, limit_changes, raised_limits
@@ -164,7 +165,8 @@ class Mirror(Runner):
                     await asyncio.sleep(POLL_INTERVAL_S)
         if not self._has_reached(seq):
             reason = self.trouble or "try again later"
-            raise JetStreamError(f"the stream is not known to have message {seq} of the channel: {reason}")
+            text = f"the stream is not known to have message {seq} of the channel: {reason}"
+            raise JetStreamError(text, cause=Cause.TRANSIENT)
 
     def _has_reached(self, seq: int) -> bool:
         is_confirmed = self._writer.window.acked >= self.binding.in_stream(seq)
