@@ -5,7 +5,8 @@ from typing import Final
 
 from server.admin.access.original import Document, health
 from server.monitoring.status.facts import Facts, NodeFacts
-from server.monitoring.status.problems import Problem, find_problems
+from server.monitoring.status.problems.listing import find_problems
+from server.monitoring.status.problems.problem import Problem
 
 _UNCHECKED: Final = "not checked, because the original server does not report them"
 _NEVER_REPORTED: Final = "disk space, load, lost messages, its connection to NATS"

@@ -37,7 +37,9 @@ from .facts import (
 )
 from .losses import CONSUMER_US, Loss, LossTotals, visit
 from .meters import Meters
-from .problems import REFUSALS, SAME_KIND_MAX, copy_name
+from .problems.consumers import REFUSALS
+from .problems.listing import SAME_KIND_MAX
+from .problems.migration import copy_name
 from .stuck_search import StuckSearch
 
 ROWS_MAX: Final = 50

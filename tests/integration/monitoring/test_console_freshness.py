@@ -11,7 +11,7 @@ import pytest_asyncio
 from aiohttp import ClientSession, web
 
 from server.monitoring.console.statistics import Overview
-from server.monitoring.status.problems import Problem
+from server.monitoring.status.problems.problem import Problem
 from server.monitoring.status.view import StatusView
 from server.protocol import stan_pb2 as pb
 from tests.integration.monitoring.console_harness import STATUS, serving

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 from server.config.model import Options
 from server.monitoring.endpoints.channelsz import channel_fragments
 from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
-from server.monitoring.status.problems import find_problems
+from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from tests.support.leader.monitored_leader import losses, source_of

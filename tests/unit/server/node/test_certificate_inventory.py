@@ -12,7 +12,7 @@ from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.monitoring.certificates import CA, CERTIFICATE, JWT, FileInUse, expiring, premature, undated
 from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
-from server.monitoring.status.problems import find_problems
+from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.nats.validity import Validity, of_certificate
 from server.node.certificate_inventory import connection_files, listener_files, read_periods

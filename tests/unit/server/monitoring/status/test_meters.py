@@ -12,7 +12,7 @@ from server.config.units import SECOND_NS
 from server.monitoring.status.activities import reported
 from server.monitoring.status.activity import Activity
 from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
-from server.monitoring.status.problems import find_problems
+from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from server.monitoring.status.view import StatusView

@@ -17,7 +17,7 @@ from server.monitoring.status.facts import (
     RecentLoss,
     UnfinishedMove,
 )
-from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
+from server.monitoring.status.problems.listing import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
 from server.protocol.bridge_status import BridgeStatus
 
 A = NodeFacts(id="a", version="2", is_serving=True, load=0.7, open_fds=80, max_fds=100)

@@ -8,7 +8,7 @@ import pytest
 
 from server.monitoring.status.backup_time import ClusterBackup
 from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
-from server.monitoring.status.problems import find_problems
+from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.reports import CURRENT_NS, SENDERS_MAX, NodeReports
 from server.protocol.bridge_status import BridgeStatus
 

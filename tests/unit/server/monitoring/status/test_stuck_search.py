@@ -10,7 +10,7 @@ from server.config.units import SECOND_NS
 from server.monitoring.console.details import DETAILS
 from server.monitoring.metrics.channels import channel_metric_fragments
 from server.monitoring.status.facts import Facts, NodeFacts
-from server.monitoring.status.problems import find_problems
+from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.survey import Survey
 from server.protocol.subjects import Subjects
 from tests.support.leader.harness import CLUSTER_ID, Leader, leading

@@ -6,7 +6,7 @@ import pytest
 
 from server.monitoring.status.activities import reported
 from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
-from server.monitoring.status.problems import find_problems
+from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from store.entries.operations import Expire
