@@ -1,6 +1,6 @@
 """The status of a JetStream mirror or source. It is separate so that monitoring need not import all requests. Pure."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Strict
 
@@ -8,6 +8,17 @@ from server.protocol.data_api import Reply
 
 Ranges = Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)]
 """Inclusive ranges of sequences, as (first, last) pairs."""
+
+ConsumerProblemKind = Literal[
+    "consumer_missing",
+    "consumer_skips",
+    "consumer_differs",
+    "consumer_lost",
+    "consumer_idle",
+    "consumer_cut_off",
+    "consumer_unchecked",
+]
+"""What can be wrong with the JetStream consumer of a moved durable."""
 
 
 class BridgeStatus(Reply):

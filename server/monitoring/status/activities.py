@@ -8,7 +8,8 @@ from server.monitoring import consumers
 from store.machine.state import Channel
 
 from .activity import Activity, classify
-from .facts import LeaderFacts, WaitingMessages, problems_of_copy
+from .facts import LeaderFacts, problems_of_copy
+from .findings import Finding, unresponsive_client
 
 STATES: Final = {"stuck": "stuck", "late_acks": "late_acks", "unresponsive": ""}
 """The state that each kind of finding gives its consumer. An unresponsive client has a separate field."""
@@ -25,7 +26,7 @@ class Activities:
     @classmethod
     def from_findings(
         cls,
-        findings: Mapping[int, WaitingMessages],
+        findings: Mapping[int, Finding],
         default: str | None,
         rates: Callable[[int], Activity],
     ) -> Activities:
@@ -34,10 +35,7 @@ class Activities:
         def problem(key: int) -> str | None:
             return STATES[findings[key].kind] if key in findings else default
 
-        def unresponsive(key: int) -> str | None:
-            return stalled.client if key in findings and (stalled := findings[key].unresponsive) else None
-
-        return cls(problem, rates, unresponsive)
+        return cls(problem, rates, lambda key: unresponsive_client(findings.get(key)))
 
     def of(self, record: consumers.Record, channel: Channel) -> Activity:
         if record.moved is not None:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from server.config.units import SECOND_NS
 
-from .facts import LateAcks
+from .findings import LateAcks
 from .stuck import is_late
 
 SPAN_MIN_NS: Final = 3 * SECOND_NS

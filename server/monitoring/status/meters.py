@@ -24,7 +24,7 @@ from .activity import (
     Samples,
     rates_between,
 )
-from .facts import LateAcks
+from .findings import LateAcks
 
 KEY_US: Final = 0.3
 SAMPLE_US: Final = 4.0

@@ -14,7 +14,7 @@ from server.monitoring.consumers import Record
 from server.monitoring.source import MonitoringSource
 from store.machine.state import Channel, QueueGroup, State
 
-from .facts import LateAcks, Unresponsive, WaitingMessages
+from .findings import Finding, LateConsumer, Oversized, Stuck, Unresponsive
 from .meters import Meters, key_batches
 from .stuck import CRASHES_MIN, Excuse, Pending, Sighting, is_late
 from .unresponsive import is_lost, unresponsive_since_ns
@@ -43,7 +43,7 @@ class StuckSearch:
         self._source = source
         self._monotonic_ns = monotonic_ns
         self.meters = meters or Meters(source, monotonic_ns)
-        self.problems: dict[int, WaitingMessages] = {}
+        self.problems: dict[int, Finding] = {}
         """The last finding, by the ID of each consumer that is stuck, is unresponsive or acknowledges too late."""
         self._sightings: dict[int, Sighting] = {}
         """The last sighting of each consumer that had pending messages, by ID."""
@@ -63,7 +63,7 @@ class StuckSearch:
         """Return whether a consumer needs to be examined even if it has nothing pending."""
         return key in self._sightings or key in self.problems
 
-    def examine(self, record: Record, channel: Channel, key: int) -> Generator[float, None, WaitingMessages | None]:
+    def examine(self, record: Record, channel: Channel, key: int) -> Generator[float, None, Finding | None]:
         """Update what is known about a consumer, and return its problem if it has one."""
         if (waiting := self._oversized(record, channel, key)) is not None:
             self._sightings.pop(key, None)  # the wait is not the consumer's fault
@@ -83,7 +83,7 @@ class StuckSearch:
             finding = yield from self._finding(record, channel, sighting, now_ns, is_stuck=is_stuck)
         if finding is None:
             finding = (yield from self._lost_holder(record, channel, now_ns)) if unsettled else None
-        elif finding.kind == "stuck":
+        elif isinstance(finding, Stuck):
             blamed = self._subscriber(key, self._hangs[key].slot) if finding.hung_client else silent_holder
             if blamed is not None and (finding.hung_client or sighting.crashes < CRASHES_MIN):
                 finding = replace(finding, unresponsive=_unresponsive(blamed, now_ns))
@@ -93,15 +93,13 @@ class StuckSearch:
             self.problems[key] = finding
         return finding
 
-    def _oversized(self, record: Record, channel: Channel, key: int) -> WaitingMessages | None:
+    def _oversized(self, record: Record, channel: Channel, key: int) -> Oversized | None:
         """Return the finding for a consumer that waits at a message above NATS's max_payload (B97)."""
         dispatcher = self._source.dispatchers().get(key)
         if dispatcher is None or not dispatcher.oversized:
             return None
         seq, size = min(dispatcher.oversized.items())
-        name = consumers.describe(ConsumerNames.of(channel.name, record))
-        lag = consumers.lag(record, channel)
-        return WaitingMessages("stuck", channel.name, lag, seq, name, key, blocked_by="max_payload", needed_bytes=size)
+        return Oversized(*_backlog(record, channel, seq), blocked_by="max_payload", needed_bytes=size)
 
     def _observe(self, key: int, sighting: Sighting, messages: list[Pending], now_ns: int) -> Subscriber | None:
         """Record the messages up to the blocker, and return the holder of the last one if it is unresponsive."""
@@ -125,18 +123,15 @@ class StuckSearch:
         dispatcher = self._source.dispatchers().get(key)
         return None if dispatcher is None or slot is None else dispatcher.subscribers.get(slot)
 
-    def _lost_holder(
-        self, record: Record, channel: Channel, now_ns: int
-    ) -> Generator[float, None, WaitingMessages | None]:
+    def _lost_holder(self, record: Record, channel: Channel, now_ns: int) -> Generator[float, None, Finding | None]:
         """Find an unresponsive subscriber whose messages are not overdue yet, wait for a retry, or were removed."""
         key = consumers.id_of(record)
         if (dispatcher := self._source.dispatchers().get(key)) is None:
             return None
         for one in list(dispatcher.subscribers.values()):
             if is_lost(one, now_ns) and dispatcher.held(one) > 0:
-                name, lag = consumers.describe(ConsumerNames.of(channel.name, record)), consumers.lag(record, channel)
-                oldest, client = consumers.unsettled(record).start, _unresponsive(one, now_ns)
-                return WaitingMessages("unresponsive", channel.name, lag, oldest, name, key, unresponsive=client)
+                backlog = _backlog(record, channel, consumers.unsettled(record).start)
+                return Stuck(*backlog, kind="unresponsive", unresponsive=_unresponsive(one, now_ns))
             yield KEY_US
         return None
 
@@ -152,7 +147,7 @@ class StuckSearch:
 
     def _finding(
         self, record: Record, channel: Channel, sighting: Sighting, now_ns: int, *, is_stuck: bool
-    ) -> Generator[float, None, WaitingMessages | None]:
+    ) -> Generator[float, None, Finding | None]:
         key = consumers.id_of(record)
         late, blocker, blocked_ns = self.meters.late.get(key), sighting.last, sighting.since_ns  # surveys may overlap
         hang = (yield from self._hung_holder(key, sighting)) if is_stuck and isinstance(record, QueueGroup) else None
@@ -163,12 +158,11 @@ class StuckSearch:
             seq, since_ns, deliveries, client = hang.seq, hang.since_ns, 0, consumers.shortened(hang.client_id)
         else:
             self._hangs.pop(key, None)
-            return None if late is None else _late_finding(record, channel, late)
-        name, lag = consumers.describe(ConsumerNames.of(channel.name, record)), consumers.lag(record, channel)
+            if late is None:
+                return None
+            return LateConsumer(*_backlog(record, channel, consumers.unsettled(record).start), late_acks=late)
         seconds = (now_ns - since_ns) // SECOND_NS
-        return WaitingMessages(
-            "stuck", channel.name, lag, seq, name, key, seconds, deliveries=deliveries, hung_client=client
-        )
+        return Stuck(*_backlog(record, channel, seq), no_progress_s=seconds, deliveries=deliveries, hung_client=client)
 
     def _starts_again(self, key: int, before: Sighting, blocker: Pending) -> bool:
         """Return whether the blocker has had no chance yet: it was with a hung member, or is behind older messages."""
@@ -257,7 +251,7 @@ def _unresponsive(subscriber: Subscriber, now_ns: int) -> Unresponsive | None:
     return Unresponsive(consumers.shortened(subscriber.record.client_id), max(now_ns - since_ns, 0) // SECOND_NS)
 
 
-def _late_finding(record: Record, channel: Channel, late: LateAcks) -> WaitingMessages:
-    name, lag = consumers.describe(ConsumerNames.of(channel.name, record)), consumers.lag(record, channel)
-    oldest = consumers.unsettled(record).start
-    return WaitingMessages("late_acks", channel.name, lag, oldest, name, consumers.id_of(record), late_acks=late)
+def _backlog(record: Record, channel: Channel, oldest: int) -> tuple[str, int, int, str, int]:
+    """Return the fields that every `Finding` about a consumer begins with."""
+    name = consumers.describe(ConsumerNames.of(channel.name, record))
+    return channel.name, consumers.lag(record, channel), oldest, name, consumers.id_of(record)

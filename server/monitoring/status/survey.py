@@ -25,16 +25,8 @@ from store.machine.state import Channel, State
 
 from .activities import UNCHECKED, Activities
 from .backlogs import KINDS, BacklogSearch
-from .facts import (
-    MAY_HAVE_MOVED,
-    FutureTimestamp,
-    LateAcks,
-    LeaderFacts,
-    RecentLoss,
-    UnfinishedMove,
-    WaitingMessages,
-    problems_of_copy,
-)
+from .facts import MAY_HAVE_MOVED, FutureTimestamp, LeaderFacts, RecentLoss, UnfinishedMove, problems_of_copy
+from .findings import Finding, LateAcks, is_blocked, unresponsive_client
 from .losses import CONSUMER_US, Loss, LossTotals, visit
 from .meters import Meters
 from .problems.consumers import REFUSALS
@@ -73,8 +65,8 @@ def _copy_rank(copy: BridgeStatus) -> tuple[int, ...]:
     return bool(copy.trouble), copy.trouble not in STARTING, copy.is_switching, bool(copy.warning), copy.lag or 0
 
 
-def _backlog_rank(backlog: WaitingMessages) -> tuple[int, ...]:
-    return bool(backlog.blocked_by), backlog.count
+def _backlog_rank(backlog: Finding) -> tuple[int, ...]:
+    return is_blocked(backlog), backlog.count
 
 
 class Survey:
@@ -156,13 +148,13 @@ class Survey:
             problem_count=channel_problems + sum(kind.count for kind in losses) + copy_problems + stalled,
         )
 
-    def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[WaitingMessages]]]:
-        worst = {kind: _Worst[WaitingMessages](SAME_KIND_MAX, _backlog_rank) for kind in KINDS}
+    def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[Finding]]]:
+        worst = {kind: _Worst[Finding](SAME_KIND_MAX, _backlog_rank) for kind in KINDS}
 
-        def add(backlog: WaitingMessages) -> None:
+        def add(backlog: Finding) -> None:
             is_listed_for_losses = backlog.kind == "near_limit" and self._losses.recent(backlog.consumer_id) > 0
             if not is_listed_for_losses:
-                worst["unresponsive" if backlog.unresponsive else backlog.kind].add(backlog)
+                worst["unresponsive" if unresponsive_client(backlog) is not None else backlog.kind].add(backlog)
 
         search = BacklogSearch(self._source, add, self._search, self._stuck)
         yield from search.run(state)

@@ -2,24 +2,18 @@
 
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
 from datetime import UTC
 from typing import Final
 
 from server.config.units import SECOND_NS, format_duration
 from server.monitoring.commands import command, skip_command
 from server.monitoring.json_text import rfc3339
-from server.monitoring.status.facts import (
-    MAY_HAVE_MOVED,
-    LateAcks,
-    RecentLoss,
-    Unresponsive,
-    WaitingMessages,
-)
+from server.monitoring.status import findings
+from server.monitoring.status.facts import MAY_HAVE_MOVED, RecentLoss
 from server.protocol.responses import TOO_MANY_CHANNELS
 
 from .migration import MOVED_HOLDS, move_command
-from .problem import ERROR, WARNING, Problem, at_channel
+from .problem import ERROR, WARNING, Problem, at_channel, at_consumer
 
 _ALLOW_CHANNELS: Final = "Raise `max_channels`, or delete channels that are no longer needed"
 
@@ -103,66 +97,63 @@ ABSENCES: Final = {
 """The advice for an offline durable subscription, whose application may use a new client ID at each start."""
 
 
-def of_backlogs(backlogs: Iterable[WaitingMessages], connection: Sequence[str]) -> Iterator[Problem]:
+def of_backlogs(backlogs: Iterable[findings.Finding], connection: Sequence[str]) -> Iterator[Problem]:
     for backlog in backlogs:
-        channel = backlog.channel
-        oldest = backlog.oldest
-        count = backlog.count
         kind = backlog.kind
-        if backlog.unresponsive is not None:
-            kind = "unresponsive"
-            text, advice = _unresponsive(backlog.unresponsive)
-        elif backlog.kind == "stuck":
-            text, advice = _stuck(backlog, connection)
-        elif backlog.kind == "late_acks" and backlog.late_acks is not None:
-            text, advice = _late_acks(backlog.late_acks)
-        elif backlog.kind == "near_limit":
-            text = f"it is offline with a backlog of {count}, and is about to lose messages to {backlog.limit}"
-            listing = command("messages ls", (channel,), (f"--from={oldest}", *connection))
-            advice = f"Start the consumer, raise the limit, or remove the durable. To see the backlog: `{listing}`"
-        elif backlog.kind == "dead_letters_waiting":
-            text = f"{count} {'dead letter is' if count == 1 else 'dead letters are'} waiting"
-            advice = _dead_letter_advice(backlog, connection)
-        elif backlog.kind == "held_back" and backlog.holder in HOLDERS:
-            text, advice = _held_back(backlog, connection)
-        elif backlog.kind == "stream_warning":
-            kind = "mirror_warning"
-            text, advice = backlog.reason, "See `stan-admin manual jetstream/README`"
-        elif backlog.kind == "settings_inherited":
-            text, advice = _inherited(backlog, connection)
-        else:  # a later release may report more kinds, which count as omitted
-            continue
-        problem = at_channel(channel, backlog.consumer, kind, ERROR if backlog.blocked_by else WARNING, text, advice)
-        yield replace(problem, consumer_id=backlog.consumer_id)
+        match backlog:
+            case findings.Stuck(unresponsive=findings.Unresponsive() as client):
+                kind = "unresponsive"
+                text, advice = _unresponsive(client)
+            case findings.Stuck():
+                text, advice = _stuck(backlog, connection)
+            case findings.Oversized(needed_bytes=size):
+                text = f"it waits at message {backlog.oldest}, which needs a max_payload of {size} bytes"
+                advice = "Raise `max_payload` and restart the NATS server, or skip that message"
+                advice += f": `{_skip(backlog, connection)}`"
+            case findings.LateConsumer():
+                text, advice = _late_acks(backlog.late_acks)
+            case findings.NearLimit(count=count, limit=limit):
+                text = f"it is offline with a backlog of {count}, and is about to lose messages to {limit}"
+                listing = command("messages ls", (backlog.channel,), (f"--from={backlog.oldest}", *connection))
+                advice = f"Start the consumer, raise the limit, or remove the durable. To see the backlog: `{listing}`"
+            case findings.WaitingDeadLetters(count=count):
+                text = f"{count} {'dead letter is' if count == 1 else 'dead letters are'} waiting"
+                advice = _dead_letter_advice(backlog, connection)
+            case findings.HeldBack() if backlog.holder in HOLDERS:
+                text, advice = _held_back(backlog, connection)
+            case findings.InheritedSettings():
+                text, advice = _inherited(backlog, connection)
+            case _:  # it belongs to `migration.py`, or to a later release and then counts as omitted
+                continue
+        yield at_consumer(backlog, kind, ERROR if findings.is_blocked(backlog) else WARNING, text, advice)
 
 
-def _stuck(backlog: WaitingMessages, connection: Sequence[str]) -> tuple[str, str]:
-    skip = skip_command(backlog.channel, backlog.oldest, backlog.consumer_id, connection)
-    if backlog.blocked_by:
-        text = f"it waits at message {backlog.oldest}, which needs a max_payload of {backlog.needed_bytes} bytes"
-        return text, f"Raise `max_payload` and restart the NATS server, or skip that message: `{skip}`"
+def _skip(backlog: findings.Finding, connection: Sequence[str]) -> str:
+    return skip_command(backlog.channel, backlog.oldest, backlog.consumer_id, connection)
 
+
+def _stuck(backlog: findings.Stuck, connection: Sequence[str]) -> tuple[str, str]:
     duration = format_duration(backlog.no_progress_s * SECOND_NS)
     if backlog.hung_client:
         text = f'its member "{backlog.hung_client}" has acknowledged nothing for {duration}, and delays messages'
         return text, "Restart that client. If a message is the cause, it is reported when it fails on another member"
     deliveries = f" after {backlog.deliveries} deliveries" if backlog.deliveries > 1 else ""
     text = f"it has been stuck on message {backlog.oldest} for {duration}{deliveries}, with a lag of {backlog.count}"
-    return text, f"Fix or restart the consumer. If that message is the cause, skip it: `{skip}`"
+    return text, f"Fix or restart the consumer. If that message is the cause, skip it: `{_skip(backlog, connection)}`"
 
 
-def _dead_letter_advice(backlog: WaitingMessages, connection: Sequence[str]) -> str:
+def _dead_letter_advice(backlog: findings.WaitingDeadLetters, connection: Sequence[str]) -> str:
     replay = command("dead-letters replay", (backlog.channel,), connection)
-    if not backlog.reason:
+    if not backlog.moved_origin:
         return f"Purge the channel, or fix the consumer and replay the whole channel: `{replay}`"
-    back = command("jetstream move-publishers", (backlog.reason,), ("--back", *connection))
+    back = command("jetstream move-publishers", (backlog.moved_origin,), ("--back", *connection))
     return (
         "Purge the channel, or fix the consumer and replay the whole channel. For that, stop the publishers that have"
         f" moved to JetStream, run `{back}` and `{replay}`, and move them again"
     )
 
 
-def _unresponsive(finding: Unresponsive) -> tuple[str, str]:
+def _unresponsive(finding: findings.Unresponsive) -> tuple[str, str]:
     """The duration is a lower bound, because it counts from the current leader's first unanswered heartbeat."""
     duration = format_duration(finding.seconds * SECOND_NS)
     return (
@@ -171,7 +162,7 @@ def _unresponsive(finding: Unresponsive) -> tuple[str, str]:
     )
 
 
-def _late_acks(late: LateAcks) -> tuple[str, str]:
+def _late_acks(late: findings.LateAcks) -> tuple[str, str]:
     unit = "per second apart from repeats" if late.excludes_repeats else "per second"
     text = (
         f"it acknowledges too late, so it receives messages repeatedly. A subscriber handles {late.handled_per_s:g}"
@@ -183,7 +174,7 @@ def _late_acks(late: LateAcks) -> tuple[str, str]:
     return text, f"Restart each subscriber with {settings}: `stan-admin manual slow-consumers late-acks`"
 
 
-def _inherited(backlog: WaitingMessages, connection: Sequence[str]) -> tuple[str, str]:
+def _inherited(backlog: findings.InheritedSettings, connection: Sequence[str]) -> tuple[str, str]:
     if backlog.blocked_by:
         purge = command("channels purge", (backlog.channel,), connection)
         text = (
@@ -206,18 +197,18 @@ def _inherited(backlog: WaitingMessages, connection: Sequence[str]) -> tuple[str
     return "it keeps more messages than the leader's configuration asks for, because of its earlier settings", advice
 
 
-def _held_back(backlog: WaitingMessages, connection: Sequence[str]) -> tuple[str, str]:
+def _held_back(backlog: findings.HeldBack, connection: Sequence[str]) -> tuple[str, str]:
     holder, advice = HOLDERS[backlog.holder]
     advice = ABSENCES.get(backlog.absence, advice)
     text = f"{backlog.count} {'message is' if backlog.count == 1 else 'messages are'} held back by {holder}"
     if backlog.limit:
         text += f", and the channel is at or near its {backlog.limit}"
-    if backlog.reason in MOVED_HOLDS:
-        reason, advice, options = MOVED_HOLDS[backlog.reason]
+    if backlog.hold in MOVED_HOLDS:
+        reason, advice, options = MOVED_HOLDS[backlog.hold]
         text += f". It holds them because {reason}"
         advice += move_command(backlog, options, connection)
     elif backlog.holder == "moved":
-        state = "keeps failing on" if backlog.reason == "failing" else "has not finished"
+        state = "keeps failing on" if backlog.hold == "failing" else "has not finished"
         text += f". Its consumer {state} message {backlog.oldest}"
         if backlog.ack_subject:
             terminate = shlex.join(("nats", "request", backlog.ack_subject, "+TERM"))
@@ -225,8 +216,7 @@ def _held_back(backlog: WaitingMessages, connection: Sequence[str]) -> tuple[str
     elif backlog.retry_ns:
         due = rfc3339(backlog.retry_ns // SECOND_NS * SECOND_NS, UTC)
         text += f". The retry of message {backlog.oldest} is delayed until {due}, and keeps all later messages stored"
-        skip = skip_command(backlog.channel, backlog.oldest, backlog.consumer_id, connection)
-        advice = f"Raise the limit, or skip that message: `{skip}`"
+        advice = f"Raise the limit, or skip that message: `{_skip(backlog, connection)}`"
     elif backlog.removal:
         durable, *owner = backlog.removal
         advice += f": `{command('durables rm', (backlog.channel, durable), (*owner, *connection))}`"

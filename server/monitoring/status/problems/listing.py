@@ -13,7 +13,7 @@ from server.monitoring.status.facts import Facts
 
 from .cluster import no_leader, of_channels, of_limits, of_members, of_moves
 from .consumers import of_backlogs, of_losses
-from .migration import of_copies, of_moved_durables
+from .migration import of_copies, of_moved_durables, of_streams
 from .nodes import of_node
 from .problem import CLUSTER, SEVERITIES, UNKNOWN, Problem, at_node
 
@@ -41,6 +41,7 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     if facts.leader is not None:
         surveyed = [
             *of_backlogs(facts.leader.backlogs, facts.connection),
+            *of_streams(facts.leader.backlogs),
             *of_moved_durables(facts.leader.backlogs, facts.connection),
             *of_channels(facts.leader),
             *of_losses(facts.leader.losses),

@@ -1,17 +1,16 @@
 """The problems of a migration to JetStream: its mirrors, sources and moved durables. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from server.errors import Cause
 from server.extensions.jetstream.records.status import STARTING
 from server.monitoring.commands import command
-from server.monitoring.status.facts import WaitingMessages
+from server.monitoring.status.findings import Finding, HeldBack, MovedConsumer, StreamWarning
 from server.protocol.bridge_status import BridgeStatus
 
 from .nodes import AFTER_FULL_DISK
-from .problem import ERROR, UNKNOWN, WARNING, Problem, at_channel
+from .problem import ERROR, UNKNOWN, WARNING, Problem, at_channel, at_consumer
 
 _RAISE_STREAM_LIMIT: Final = (
     "JetStream's storage limit is `max_file_store`, or else follows from the space that was free when NATS started."
@@ -20,6 +19,8 @@ _RAISE_STREAM_LIMIT: Final = (
 )
 
 _CHECK_COPY: Final = "See `stan-admin jetstream status` and the log"
+
+_WAIT_FOR_CHECK: Final = "If this persists, see `stan-admin jetstream status` and the log"
 
 _RECOVER_STREAM_LEADER: Final = (
     f"{_CHECK_COPY}. If this persists after a power failure although all nodes are running, see"
@@ -51,6 +52,49 @@ MOVED_HOLDS: Final = {
 """For each reason why a moved durable holds jobs, its description, the advice, and the options of `move-durable`."""
 
 
+class _Remedy(NamedTuple):
+    severity: str
+    advice: str
+    options: Sequence[str] | None = None
+    """The options with which the advice offers `move-durable`, or None if it does not."""
+
+
+_CONSUMER_PROBLEMS: Final = {
+    "consumer_missing": _Remedy(
+        ERROR,
+        "Repeat the move to recreate the consumer, with any `--deliver-subject` and `--max-ack-pending` that it had",
+        (),
+    ),
+    "consumer_skips": _Remedy(
+        ERROR,
+        "Stop the application, and make it bind to the consumer by name. Then delete the consumer, and repeat the move"
+        " to recreate it at the durable's position",
+        (),
+    ),
+    "consumer_differs": _Remedy(
+        WARNING, "Change that with `nats consumer edit`, and in the application that declares the consumer"
+    ),
+    "consumer_lost": _Remedy(
+        ERROR,
+        "Unless the stream was purged, start or speed up the application, or raise the limits. If the channel still has"
+        " the messages, move the durable back",
+        ("--back",),
+    ),
+    "consumer_idle": _Remedy(
+        WARNING,
+        "Start its application. If that uses another consumer, stop it, and move the durable again with `--consumer"
+        " NAME --replace`, and for a push consumer `--deliver-subject` and `--deliver-group`, after moving it back",
+        ("--back",),
+    ),
+    "consumer_cut_off": _Remedy(
+        WARNING,
+        "Restore the mirror or source. If nothing is published to the channel any more, remove the durable with"
+        " `stan-admin durables rm`",
+    ),
+    "consumer_unchecked": _Remedy(UNKNOWN, _WAIT_FOR_CHECK),
+}
+
+
 def copy_name(direction: str, stream: str) -> str:
     return f'{"mirror to" if direction == "to" else "source from"} stream "{stream}"'
 
@@ -59,8 +103,7 @@ def of_copies(copies: Iterable[BridgeStatus]) -> Iterator[Problem]:
     for copy in copies:
         name = copy_name(copy.direction, copy.stream)
         if copy.trouble in STARTING:
-            advice = "If this persists, see `stan-admin jetstream status` and the log"
-            yield at_channel(copy.channel, name, "unchecked", UNKNOWN, copy.trouble, advice)
+            yield at_channel(copy.channel, name, "unchecked", UNKNOWN, copy.trouble, _WAIT_FOR_CHECK)
         elif copy.trouble:
             advice = _COPY_ADVICE.get(copy.cause, _CHECK_COPY)
             yield at_channel(copy.channel, name, "copy_stopped", ERROR, f"copying has stopped: {copy.trouble}", advice)
@@ -75,53 +118,24 @@ def of_copies(copies: Iterable[BridgeStatus]) -> Iterator[Problem]:
             yield at_channel(copy.channel, name, "publishers_moving", WARNING, text, advice)
 
 
-def of_moved_durables(findings: Iterable[WaitingMessages], connection: Sequence[str]) -> Iterator[Problem]:
+def of_streams(findings: Iterable[Finding]) -> Iterator[Problem]:
     for finding in findings:
-        if finding.kind == "consumer_missing":
-            kind, severity = "consumer_missing", ERROR
-            advice = (
-                "Repeat the move to recreate the consumer, with any `--deliver-subject` and `--max-ack-pending` that it"
-                f" had{move_command(finding, (), connection)}"
-            )
-        elif finding.kind == "consumer_skips":
-            kind, severity = "consumer_skips", ERROR
-            advice = (
-                "Stop the application, and make it bind to the consumer by name. Then delete the consumer, and repeat"
-                f" the move to recreate it at the durable's position{move_command(finding, (), connection)}"
-            )
-        elif finding.kind == "consumer_differs":
-            kind, severity = "consumer_differs", WARNING
-            advice = "Change that with `nats consumer edit`, and in the application that declares the consumer"
-        elif finding.kind == "consumer_lost":
-            kind, severity = "consumer_lost", ERROR
-            advice = (
-                "Unless the stream was purged, start or speed up the application, or raise the limits. If the channel"
-                f" still has the messages, move the durable back{move_command(finding, ('--back',), connection)}"
-            )
-        elif finding.kind == "consumer_idle":
-            kind, severity = "consumer_idle", WARNING
-            advice = (
-                "Start its application. If that uses another consumer, stop it, and move the durable again with"
-                " `--consumer NAME --replace`, and for a push consumer `--deliver-subject` and `--deliver-group`,"
-                f" after moving it back{move_command(finding, ('--back',), connection)}"
-            )
-        elif finding.kind == "consumer_cut_off":
-            kind, severity = "consumer_cut_off", WARNING
-            advice = (
-                "Restore the mirror or source. If nothing is published to the channel any more, remove the durable with"
-                " `stan-admin durables rm`"
-            )
-        elif finding.kind == "consumer_unchecked":
-            kind, severity = "unchecked", UNKNOWN
-            advice = "If this persists, see `stan-admin jetstream status` and the log"
-        else:
-            continue
-        text = f"it has moved to JetStream, but {finding.reason}"
-        problem = at_channel(finding.channel, finding.consumer, kind, severity, text, advice)
-        yield replace(problem, consumer_id=finding.consumer_id)
+        if isinstance(finding, StreamWarning):
+            advice = "See `stan-admin manual jetstream/README`"
+            yield at_consumer(finding, "mirror_warning", WARNING, finding.text, advice)
 
 
-def move_command(finding: WaitingMessages, options: Sequence[str], connection: Sequence[str]) -> str:
+def of_moved_durables(findings: Iterable[Finding], connection: Sequence[str]) -> Iterator[Problem]:
+    for finding in findings:
+        if isinstance(finding, MovedConsumer):
+            severity, advice, options = _CONSUMER_PROBLEMS[finding.kind]
+            if options is not None:
+                advice += move_command(finding, options, connection)
+            kind = "unchecked" if severity == UNKNOWN else finding.kind
+            yield at_consumer(finding, kind, severity, f"it has moved to JetStream, but {finding.text}", advice)
+
+
+def move_command(finding: HeldBack | MovedConsumer, options: Sequence[str], connection: Sequence[str]) -> str:
     """Return the end of an advice, which offers `move-durable` with `options` for the finding's durable."""
     if not finding.removal:
         return f": see `{' '.join(('stan-admin jetstream move-durable', *options))}`"

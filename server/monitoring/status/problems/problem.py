@@ -1,7 +1,9 @@
 """A problem to show to the operator, with its severity and its place. Pure."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
+
+from server.monitoring.status.findings import Finding
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
@@ -37,3 +39,8 @@ def at_node(node_id: str, kind: str, severity: str, text: str, advice: str) -> P
 def at_channel(name: str, part: str, kind: str, severity: str, text: str, advice: str) -> Problem:
     place = f'channel "{name}", {part}' if part else f'channel "{name}"'
     return Problem(kind, severity, place, text, advice, channel=name)
+
+
+def at_consumer(finding: Finding, kind: str, severity: str, text: str, advice: str) -> Problem:
+    problem = at_channel(finding.channel, finding.consumer, kind, severity, text, advice)
+    return replace(problem, consumer_id=finding.consumer_id)

@@ -23,7 +23,7 @@ from server.monitoring.metrics.process import ProcessStatistics
 from server.monitoring.metrics.prometheus import METRICS, metrics
 from server.monitoring.node_status import ServerState
 from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics
-from server.monitoring.status.facts import LateAcks
+from server.monitoring.status.findings import LateAcks
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.nats.validity import Validity
 from server.protocol.bridge_status import BridgeStatus

@@ -20,7 +20,7 @@ def found(leader: Leader, limits: StoreLimits | None = None) -> list[tuple[str, 
     source = source_of(leader)
     source.current = Options(limits=limits or StoreLimits())
     losses(survey := Survey(source, leader.monotonic_ns))
-    return [(one.limit or one.kind, one.oldest, one.count) for one in survey.latest.backlogs]
+    return [(getattr(one, "limit", "") or one.kind, one.oldest, one.count) for one in survey.latest.backlogs]
 
 
 @pytest.mark.spec("O851")

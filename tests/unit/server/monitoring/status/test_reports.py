@@ -114,6 +114,42 @@ def test_unfinished_move_of_publishers_reaches_the_other_nodes(fields, phases):
     assert [problem.text.partition(", in ")[2] for problem in problems] == phases
 
 
+UNSET_IN_0_16_0 = {
+    **dict.fromkeys(("consumer", "limit", "hung_client", "holder", "absence", "reason"), ""),
+    **dict.fromkeys(("consumer_id", "no_progress_s", "deliveries", "retry_ns"), 0),
+    **dict.fromkeys(("late_acks", "unresponsive")),
+    "removal": [],
+}
+
+
+@pytest.mark.spec("O352")
+@pytest.mark.parametrize(
+    ("fields", "words"),
+    [
+        ({"kind": "stuck", "deliveries": 3}, "stuck on message 7 for 0s after 3 deliveries"),
+        ({"kind": "stuck", "blocked_by": "max_payload", "needed_bytes": 9}, "a max_payload of 9 bytes"),
+        ({"kind": "unresponsive", "unresponsive": {"client": "c", "seconds": 5}}, 'its client "c"'),
+        ({"kind": "near_limit", "limit": "max_age"}, "lose messages to max_age"),
+        ({"kind": "dead_letters_waiting", "reason": "orders"}, "move-publishers orders --back"),
+        ({"kind": "held_back", "holder": "moved", "reason": "no_mirror"}, "has no working mirror"),
+        ({"kind": "settings_inherited", "limit": "max_msgs"}, "the leader's max_msgs"),
+        ({"kind": "consumer_idle", "reason": "it idles", "removal": ["d", "--client=c"]}, "but it idles"),
+        ({"kind": "stream_warning", "reason": "small"}, "small"),
+    ],
+)
+def test_findings_keep_the_keys_of_release_0_16_0_and_an_unknown_kind_is_omitted(fields, words):
+    sent = {"channel": "x", "count": 2, "oldest": 7} | fields
+    leader = {"backlogs": [UNSET_IN_0_16_0 | sent, {"kind": "later", "channel": "y", "limit": 5}], "problem_count": 2}
+    reports = NodeReports(b"", "subject")
+    assert reports.receive(signed(json.dumps({"node": {"id": "a", "version": "1"}, "leader": leader}).encode()), 0)
+
+    report = reports.current(0)["a"]
+    (problem,), omitted = find_problems(Facts(own=report.node, leader=report.leader))
+    assert words in f"{problem.text} {problem.advice}"
+    assert omitted == 1
+    assert sent.items() <= json.loads(reports.encode(report, 2000)[32:])["leader"]["backlogs"][0].items()
+
+
 def test_mirrors_keep_the_keys_of_release_0_5_0():
     sent = {"channel": "x", "stream": "X", "direction": "to", "lag": None, "lost": 3, "error": "no /\udcff"}
     reports = NodeReports(b"", "subject")
