@@ -59,7 +59,7 @@ class BacklogComparison:
 
     def read(self, jetstream: JetStream) -> AsyncGenerator[list[StreamMessage]]:
         """Return the stream's messages from the place at which the counterpart's offset puts the backlog."""
-        return read_batches(jetstream, self._counterpart.stream, max(self._next + self._counterpart.offset, 1))
+        return read_batches(jetstream, self._counterpart.stream, max(self._counterpart.in_stream(self._next), 1))
 
     async def run(
         self, batches: AsyncGenerator[list[StreamMessage]], report: Report, *, time_max_ns: int = 0
@@ -87,7 +87,7 @@ class BacklogComparison:
         first = 0
         stored: Sequence[bytes] = ()
         for message in messages:
-            seq = message.sequence - counterpart.offset
+            seq = counterpart.in_channel(message.sequence)
             if seq > self._next:
                 self._pass_missing(seq - 1)
             if seq > self._last:

@@ -14,6 +14,7 @@ from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.extensions.jetstream.records.crossing import union
 from server.extensions.jetstream.records.mirror_pb2 import StoredMessage
 from server.protocol.bridge_status import Ranges
+from store.entries.stream_offset import HasOffset
 from store.machine.state import Channel
 
 
@@ -35,6 +36,10 @@ class Counterpart(Protocol):
     @property
     def start(self) -> int:
         """The first channel sequence to which `offset` may apply."""
+
+    def in_stream(self, channel_seq: int) -> int: ...
+
+    def in_channel(self, stream_seq: int) -> int: ...
 
     async def locate(self) -> int:
         """Set `stream` and `offset`, and return the last channel sequence that should be in the stream by now."""
@@ -74,7 +79,7 @@ def counterpart_of(bridge: Bridge, channel: Channel) -> Counterpart:
     return _Mirrored(bridge.jetstream, bridge.mirror_of(channel), channel)
 
 
-class _Mirrored:
+class _Mirrored(HasOffset):
     """The counterpart of a mirrored channel."""
 
     def __init__(self, jetstream: JetStream, mirror: Mirror, channel: Channel) -> None:
@@ -109,7 +114,7 @@ class _Mirrored:
                 f"channel {quote(self._channel.name)} is not being mirrored: {status.trouble}", Cause.PREREQUISITE
             )
         self.offset = status.offset
-        return min(status.last_sequence - status.offset, self._channel.last_seq)
+        return min(self.in_channel(status.last_sequence), self._channel.last_seq)
 
     def present_offset(self) -> int:
         return self._mirror.offset
@@ -123,7 +128,7 @@ class _Mirrored:
 
     def recorded_losses(self) -> Ranges:
         status = self._mirror.bridge_status()
-        lost = ((first - self.offset, last - self.offset) for first, last in status.lost_sequences)
+        lost = ((self.in_channel(first), self.in_channel(last)) for first, last in status.lost_sequences)
         return union(lost, status.unmirrored)
 
     def is_copy(self, message: StreamMessage, seq: int, stored: bytes) -> bool:

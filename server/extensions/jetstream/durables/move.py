@@ -232,9 +232,9 @@ class DurableMove:
         channel_first = max(self._port.first_unexpired(self._channel), counterpart.start)
         needed = DurablePosition(first)
         # A restore leaves messages only in the stream, before the counterpart's start.
-        if is_continued(existing, durable) and first >= counterpart.start + counterpart.offset:
+        if is_continued(existing, durable) and first >= counterpart.in_stream(counterpart.start):
             needed = DurablePosition.of(durable, counterpart.offset).starting_at(first)
-        return needed.unacked_before(min(position.first, channel_first + counterpart.offset))
+        return needed.unacked_before(min(position.first, counterpart.in_stream(channel_first)))
 
     def _on_conflict(self) -> Action | None:
         if self._request.adopt:
@@ -266,7 +266,7 @@ class DurableMove:
         `start` is as that comparison has returned it.
         """
         state = state_of(stream)
-        is_cut = (start or self._position().first + self._counterpart.offset) <= state.removed_to
+        is_cut = (start or self._counterpart.in_stream(self._position().first)) <= state.removed_to
         if not is_cut and not state.holes:
             return None
 
@@ -344,8 +344,8 @@ class DurableMove:
         given_up = self._check_reach(mark, wanted, before)
         if counterpart.is_offset_recorded:
             # This leaves out the losses that were accepted earlier or just counted, and messages with another offset.
-            first = max(mark.accepted_to + 1, state_of(before).removed_to + 1 - counterpart.offset, counterpart.start)
-            differences = await self._compare(last, first)
+            stream_first = counterpart.in_channel(state_of(before).removed_to + 1)
+            differences = await self._compare(last, max(mark.accepted_to + 1, stream_first, counterpart.start))
             updated = replace(updated, accepted_to=max(updated.accepted_to, differences.last))
             missing = differences.missing
         else:

@@ -169,7 +169,8 @@ def _in_channel(floor: int, counterpart: Counterpart, rollback: Rollback) -> int
         passed = passed_in_channel(crossing, floor, Offset(mirrored if mark is None else max(mirrored, mark.offset)))
         if passed is not None:
             return passed
-    return floor - max(counterpart.present_offset(), counterpart.offset if mark is None else mark.offset)
+    earlier = counterpart.offset if mark is None else mark.offset
+    return Offset(max(counterpart.present_offset(), earlier)).in_channel(floor)
 
 
 async def _read_finished(jetstream: JetStream, stream: str, name: str) -> Info | None:

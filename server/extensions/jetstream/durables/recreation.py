@@ -31,7 +31,7 @@ def is_unchanged(mark: MoveMark, message: StreamMessage) -> bool:
     """Return whether a message was stored before the move, or was mirrored again to the same sequence."""
     if message.timestamp_ns <= mark.stream_time_ns:
         return True
-    return stamp_of(message.headers).sequence == message.sequence - mark.offset
+    return stamp_of(message.headers).sequence == mark.in_channel(message.sequence)
 
 
 def recreated_position(

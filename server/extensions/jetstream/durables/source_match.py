@@ -29,6 +29,7 @@ from server.extensions.jetstream.sources.source import Source
 from server.extensions.port import BrokerPort
 from server.protocol.bridge_status import Ranges
 from server.protocol.responses import FULL_CHANNEL
+from store.entries.stream_offset import HasOffset
 from store.machine.state import Channel
 
 _PUBLISHES_NOTE: Final = (
@@ -44,7 +45,7 @@ _CROSSED_NOTE: Final = (
 )
 
 
-class SourceMatch:
+class SourceMatch(HasOffset):
     """The `Counterpart` of a channel that has a source. The methods raise ServerError."""
 
     def __init__(self, port: BrokerPort, jetstream: JetStream, source: Source, channel: Channel) -> None:
@@ -75,7 +76,7 @@ class SourceMatch:
 
         last = self._channel.last_seq
         self.offset = self.present_offset()
-        if last + self.offset < ((binding_of(self._channel) or Binding()).mirrored_to(self.stream) or 0):
+        if self.in_stream(last) < ((binding_of(self._channel) or Binding()).mirrored_to(self.stream) or 0):
             raise self._refusal("the source has not passed the mirrored messages yet: try again later", Cause.TRANSIENT)
         return last
 
@@ -146,7 +147,7 @@ class SourceMatch:
 
     async def read_without_gaps(self, start: int, first: int, last: int) -> AsyncGenerator[list[StreamMessage]]:
         """Yield the source's messages from stream sequence `start` on, renumbered as copies of `first` to `last`."""
-        seq, end = first + self.offset, last + self.offset
+        seq, end = self.in_stream(first), self.in_stream(last)
         async with aclosing(read_batches(self._jetstream, self.stream, start)) as batches:
             async for messages in batches:
                 selected = [one for one in messages if one.sequence <= end and self._is_selected(one)]
@@ -161,7 +162,7 @@ class SourceMatch:
         Each message that the source has skipped puts the backlog's start further back than the offset suggests.
         """
         remaining = last + 1 - position.first
-        start = last + 1 + self.offset
+        start = self.in_stream(last + 1)
         width = max(remaining, PULL_MAX)
         oldest = max((await stream_info(self._jetstream, self.stream))["state"]["first_seq"], 1)
         while remaining > 0 and start > oldest:

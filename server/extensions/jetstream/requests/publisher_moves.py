@@ -164,7 +164,7 @@ class PublisherMoves:
         owed = unread = mean = mean_max = 0
         if mirror.is_blocked:
             first_owed = max(mirror.first_uncopied, channel.first_seq)
-            first_unread = max(mirror.first_uncopied + mirror.offset, info["state"]["first_seq"])
+            first_unread = max(mirror.binding.in_stream(mirror.first_uncopied), info["state"]["first_seq"])
             owed = max(channel.last_seq + 1 - first_owed, 0)
             unread = max(info["state"]["last_seq"] + 1 - first_unread, 0)
             owed_size = await crossing_sizes.channel_bytes(port, channel, first_owed, owed)

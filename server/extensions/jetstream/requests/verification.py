@@ -20,6 +20,7 @@ from server.extensions.jetstream.mirrors.comparison import Copy, Range, compare,
 from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.protocol.data_api import InvalidValueError, allowed_sequences, format_value
 from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
+from store.entries.stream_offset import Offset
 from store.errors import CorruptionError, UnreadableError
 from store.machine.state import Channel
 
@@ -59,7 +60,7 @@ class Verification:
         await briefly(mirror.refresh(), MIRROR_TIMEOUT_S)
         status = mirror.bridge_status()
         try:
-            stream, _ = await self._span(status.stream, status.offset)
+            stream, _ = await self._span(status.stream, Offset(status.offset))
         except JetStreamError as error:
             raise JetStreamError(status.trouble or str(error)) from error
         return ComparisonStart(
@@ -80,18 +81,19 @@ class Verification:
             raise InvalidValueError("last", last, allowed_sequences(channel.name, 1, channel.last_seq))
         if not 1 <= first <= last:
             raise InvalidValueError("first", first, f"1 to {last}, the value of last")
-        stream, info = await self._span(name, request.offset)
+        offset = Offset(request.offset)
+        stream, info = await self._span(name, offset)
         if first >= stream.stop and not mirror.bridge_status().trouble:
             await briefly(mirror.wait_for_sequence(first), MIRROR_TIMEOUT_S)
-            stream, info = await self._span(name, request.offset)
+            stream, info = await self._span(name, offset)
         if max(first, stream.start) < mirror.start:  # only the latest offset is known
             return [("shifted", first, min(last, mirror.start - 1))]
         compared: list[Range] = []
         if first < stream.stop:
             # The consumer may be placed on a replica that still has messages that the stream's leader removed.
             begin = max(first, stream.start)
-            compared, last = await self._read(channel, name, request.offset, begin, min(last, stream.stop - 1))
-            stream, info = await self._span(name, request.offset)
+            compared, last = await self._read(channel, name, offset, begin, min(last, stream.stop - 1))
+            stream, info = await self._span(name, offset)
         is_limited = False
         if self.port.first_unexpired(channel) < stream.start <= channel.last_seq + 1:
             _, stored = await read_loaded(self.port.shell, partial(self._stored, channel, stream.start - 1))
@@ -119,7 +121,7 @@ class Verification:
         if channel is None or channel.name != request.channel or mirror.offset != request.offset:
             raise ServerError(_CHANGED)
 
-    async def _span(self, stream: str, offset: int) -> tuple[range, dict[str, Any]]:
+    async def _span(self, stream: str, offset: Offset) -> tuple[range, dict[str, Any]]:
         """Return the channel sequences from the stream's first message to its last, and the stream's description."""
         info = await stream_info(self.jetstream, stream)
         if (retention := info["config"]["retention"]) != "limits":
@@ -128,8 +130,8 @@ class Verification:
                 'consumed messages: only a stream with the policy "limits" can be compared'
             )
         state = info["state"]
-        end = state["last_seq"] + 1 - offset
-        span = range(state["first_seq"] - offset if state["messages"] else end, end)
+        end = offset.in_channel(state["last_seq"] + 1)
+        span = range(offset.in_channel(state["first_seq"]) if state["messages"] else end, end)
         if state["messages"] < len(span):
             for replica in info.get("cluster", {}).get("replicas", ()):
                 if not (replica["current"] or replica.get("offline")):
@@ -139,7 +141,9 @@ class Verification:
                     )
         return span, info
 
-    async def _read(self, channel: Channel, stream: str, offset: int, first: int, last: int) -> tuple[list[Range], int]:
+    async def _read(
+        self, channel: Channel, stream: str, offset: Offset, first: int, last: int
+    ) -> tuple[list[Range], int]:
         """Compare messages `first` to `last` until time runs out. Return the results, and the last sequence done."""
         shell = self.port.shell
         end_ns = shell.monotonic_ns() + STEP_NS
@@ -148,9 +152,9 @@ class Verification:
         async def compare_rest(copies: list[Copy]) -> None:
             await shell.run_in_slices(self._compare(channel, copies, ranges))
 
-        async with aclosing(read_batches(self.jetstream, stream, first + offset)) as batches:
+        async with aclosing(read_batches(self.jetstream, stream, offset.in_stream(first))) as batches:
             async for messages in batches:
-                copies = [(seq - offset, headers, payload) for seq, _, _, headers, payload in messages]
+                copies = [(offset.in_channel(seq), headers, payload) for seq, _, _, headers, payload in messages]
                 await until_loaded(shell, partial(compare_rest, [copy for copy in copies if copy[0] <= last]))
                 if copies[-1][0] >= last:
                     return ranges, last
