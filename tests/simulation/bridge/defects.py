@@ -10,6 +10,7 @@ from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client import stream_creation, streams
 from server.extensions.jetstream.directions.appending import StreamAppender
 from server.extensions.jetstream.directions.crossing_room import Capacity
+from server.extensions.jetstream.durables import first_move
 from server.extensions.jetstream.durables.backlog_comparison import Differences
 from server.extensions.jetstream.durables.move import DurableMove
 from server.extensions.jetstream.leadership.bridge import Bridge
@@ -65,7 +66,7 @@ DEFECTS |= {
     ),
     "move_without_a_comparison": Defect(
         "a durable moves although the stream lacks its messages",
-        lambda: [(DurableMove, "_compare", _find_no_difference), (DurableMove, "_compare_again", _find_no_difference)],
+        lambda: [(DurableMove, "compare", _find_no_difference), (first_move, "_compare_again", _find_no_difference)],
         "durable_needs_what_the_stream_has_removed",
         ("backlog",),
     ),

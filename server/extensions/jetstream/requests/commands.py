@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any, Final
 
 from server.errors import RequestError, ServerError
-from server.extensions.jetstream.durables.move import DurableMove
 from server.extensions.jetstream.durables.move_back import roll_back
 from server.extensions.jetstream.leadership.bridge import Bridge
+from server.extensions.jetstream.requests.durable_moves import move_durable, plan_move
 from server.extensions.jetstream.requests.handover import hand_over
 from server.extensions.jetstream.requests.publisher_moves import PublisherMoves
 from server.extensions.jetstream.requests.reports import BridgeReports
@@ -39,10 +39,6 @@ class _Job:
 
     def report(self, done: int, total: int) -> None:
         self.progress = requests.ComparisonProgress(done=done, total=total)
-
-
-async def _plan(bridge: Bridge, request: requests.PlanDurableMove, report: Callable[[int, int], None]) -> object:
-    return await DurableMove(bridge, request, report).preview()
 
 
 def handlers(bridge: Bridge) -> Handlers:
@@ -76,16 +72,12 @@ def handlers(bridge: Bridge) -> Handlers:
         await asyncio.wait([job.outcome], timeout=POLL_S if request.poll else None)
         return job.outcome.result() if job.outcome.done() else job.progress
 
-    async def move(request: requests.MoveDurable, report: Callable[[int, int], None]) -> object:
-        async with move_lock:
-            return await DurableMove(bridge, request, report).run()
-
     return {
         requests.ReadBridgeStatus: partial(handle, reports.page),
         requests.BeginComparison: partial(handle, verification.begin),
         requests.CompareMessages: partial(handle, verification.step),
-        requests.PlanDurableMove: partial(handle, partial(poll, partial(_plan, bridge))),
-        requests.MoveDurable: partial(handle, partial(poll, move)),
+        requests.PlanDurableMove: partial(handle, partial(poll, partial(plan_move, bridge))),
+        requests.MoveDurable: partial(handle, partial(poll, partial(move_durable, bridge, move_lock))),
         requests.FindConsumerPosition: partial(handle, partial(roll_back, bridge, move_lock)),
         requests.MoveDurableBack: partial(handle, partial(roll_back, bridge, move_lock)),
         PlanPublishersMove: partial(handle, publisher_moves.plan),

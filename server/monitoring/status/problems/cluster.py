@@ -6,10 +6,7 @@ from typing import Final
 
 from server.config.units import SECOND_NS, format_duration, quote
 from server.monitoring.node_status import NO_LEADER
-from server.monitoring.status.facts import (
-    Facts,
-    LeaderFacts,
-)
+from server.monitoring.status.facts import Facts, LeaderFacts
 
 from .problem import CLUSTER, ERROR, UNKNOWN, WARNING, Problem, at_channel, at_node
 
