@@ -27,8 +27,8 @@ from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.consumers import naming
-from server.extensions.jetstream.copying import frames, guarantees
-from server.extensions.jetstream.records import binding, position
+from server.extensions.jetstream.copying import frames
+from server.extensions.jetstream.records import position, states
 from server.extensions.jetstream.records.status import Losses
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
@@ -416,12 +416,12 @@ SAMPLES = {
         lambda parts: position.position_in(parts, "EVENTS"),
     ),
     "jetstream.publishers": Sample(
-        (binding.CLOSED, binding.SOURCED), lambda it: {PUBLISHERS_KEY: b" ".join(it)}, decode=None
+        (states.CLOSED, states.SOURCED), lambda it: {PUBLISHERS_KEY: b" ".join(it)}, decode=None
     ),
     "jetstream.finished": Sample(
         {"max_bytes": 1024, "retention": "interest"},
-        lambda it: {guarantees.FINISHED_KEY: json.dumps(it).encode()},
-        guarantees.finished_settings,
+        lambda it: {states.FINISHED_KEY: json.dumps(it).encode()},
+        states.finished_settings,
     ),
     "mirrored message": single(frames.HeaderStamp(7, 99), write_mirrored, frames.stamp_of),
     "consumer metadata": single(

@@ -10,13 +10,12 @@ from typing import Any, Final, NamedTuple, Self
 from server.config.channel_limits import EffectiveLimits
 from server.errors import Cause, ServerError
 from server.extensions.jetstream.client.replicas import Replicas
+from server.extensions.jetstream.records.states import finished_settings
 from server.extensions.port import BrokerPort
 from store.machine.extension_state import values_of
 
 type Config = Mapping[str, Any]
 
-FINISHED_KEY: Final = "jetstream.finished"
-"""The extension state key for the settings that `stan-admin jetstream finish` has given the stream, as JSON."""
 
 STREAM: Final = "the stream's"
 CONSUMER: Final = "the consumer's"
@@ -62,11 +61,6 @@ class Guarantees(NamedTuple):
                 replicas = min(replicas, len({options.cluster.node_id, *options.cluster.peers}))
         finished = finished_settings(values_of(port.state, name))
         return cls(port.configured_limits(name), replicas, options.store != "MEMORY", finished)
-
-
-def finished_settings(values: Mapping[str, bytes]) -> dict[str, Any]:
-    """Return the settings that `finish` has recorded in a channel's extension state."""
-    return dict(json.loads(values.get(FINISHED_KEY, b"{}")))
 
 
 def differences(guarantees: Guarantees, stream: Config, consumer: Config | None = None) -> list[str]:

@@ -18,8 +18,7 @@ from server.extensions.jetstream.client.reading import ConsumerLostError
 from server.extensions.jetstream.copying.guarantees import Guarantees, differences
 from server.extensions.jetstream.copying.stages import BridgeEvent, BridgeStage, BridgeState, Table
 from server.extensions.jetstream.copying.write_turns import WriteTurns
-from server.extensions.jetstream.records.binding import SOURCED, Binding, binding_of, phase_of
-from server.extensions.jetstream.records.crossing import current_crossing
+from server.extensions.jetstream.records.states import Direction, direction_of, has_stream_publishers, open_crossing
 from server.extensions.port import BrokerPort
 from store.entries.operations import SetExtensionState
 from store.errors import CorruptionError
@@ -59,9 +58,10 @@ class Shared:
         if not (is_own and self.serves(channel)):  # the channel may have been deleted or moved meanwhile
             return info
         limits = self.port.limits_of(channel.name)
-        is_blocked = (binding_of(channel) or Binding()).blocked_at
-        if is_blocked or phase_of(channel) == SOURCED or channel.name in self.port.feeds:
-            changes = stream_limits.raised_limits(info, limits, takes_publishes=_owes_nothing(channel, stream))
+        if has_stream_publishers(channel) or channel.name in self.port.feeds:
+            has_mirror_ended = direction_of(channel) in (Direction.CROSSING, Direction.REVERSED)
+            owes_nothing = has_mirror_ended and not open_crossing(channel, stream)
+            changes = stream_limits.raised_limits(info, limits, takes_publishes=owes_nothing)
         else:
             changes = stream_limits.limit_changes(info, limits)
         return await stream_limits.apply_limits(self.jetstream, info, limits, changes)
@@ -83,12 +83,6 @@ class Shared:
         """Commit a value of a channel's extension state. Raises JetStreamError."""
         if isinstance(result := await self.port.commit(SetExtensionState(channel_id, key, value, last_seq)), Refusal):
             raise JetStreamError(f"cannot record the position: {result.text}")
-
-
-def _owes_nothing(channel: Channel, stream: str) -> bool:
-    """Return whether the mirror has ended, and no message remains to be appended to the stream."""
-    binding, crossing = binding_of(channel), current_crossing(channel, stream)
-    return bool(binding and binding.reversed_at) and not (crossing and crossing.is_open)
 
 
 class Runner(ABC):

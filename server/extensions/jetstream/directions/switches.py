@@ -1,12 +1,7 @@
 """Changes a channel's *phase*, and runs what the phase demands of the leader (O1320).
 
-| phase | publishes | the leader runs | next phase |
-|---|---|---|---|
-| none | accepted | the mirror | CLOSED, on request |
-| CLOSED | refused | the mirror | SOURCED, once the mirror has drained or is blocked. None, on request |
-| SOURCED | refused | the source, which ends the mirror and appends what the stream lacks | none, on request |
-
-A request commits only the first step. The rest follows from the replicated state, so any leader continues it.
+`records/states.py` has the phases. A request commits only the first step. The rest follows from the replicated state,
+so any leader continues it.
 """
 
 import asyncio
@@ -23,8 +18,9 @@ from server.errors import ServerError
 from server.extensions.jetstream.client.api import POLL_INTERVAL_S, RETRY_DELAYS_S
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.mirrors.mirror import Mirror
-from server.extensions.jetstream.records.binding import CLOSED, SOURCED, Binding, binding_of, phase_of
+from server.extensions.jetstream.records.binding import Binding, binding_of
 from server.extensions.jetstream.records.position import POSITION_KEY
+from server.extensions.jetstream.records.states import CLOSED, SOURCED, phase_after, phase_of
 from server.extensions.jetstream.sources.source import Source
 from server.extensions.port import BrokerPort
 from store.machine.state import Channel, Refusal, Result
@@ -105,8 +101,8 @@ class Switches:
         """Make the channel refuse publishes, unless it does already."""
         async with self._lock(channel):
             self.require_here(channel)
-            if not phase_of(channel):
-                await self._set_phase(channel, CLOSED)
+            if (phase := phase_after(channel, "move-publishers")) is not None:
+                await self._set_phase(channel, phase)
                 logger.info('Channel "%s" refuses publishes, because its publishers move to JetStream', channel.name)
 
     async def reopen(self, channel: Channel, *, may_stop_source: bool) -> bool:
@@ -115,12 +111,12 @@ class Switches:
             self.require_here(channel)
             if phase_of(channel) == SOURCED and not may_stop_source:
                 return False
-            if phase_of(channel):
+            if (phase := phase_after(channel, "move-publishers --back")) is not None:
                 # The new mirror continues after the source's last copy, so none may follow in the log.
                 if (task := self._tasks.get(channel.name)) is not None:
                     task.task.cancel()
                     await task.is_idle.wait()
-                await self._set_phase(channel, b"")
+                await self._set_phase(channel, phase)
                 logger.info('Channel "%s" accepts publishes again', channel.name)
         return True
 
@@ -158,9 +154,10 @@ class Switches:
         mirror.hurry()
         while mirror.is_served and phase_of(channel) == CLOSED:
             async with self._lock(channel):
-                if phase_of(channel) == CLOSED and mirror.is_drained and not self.is_moving(channel):
+                phase = phase_after(channel, "mirror drained or blocked")
+                if phase is not None and mirror.is_drained and not self.is_moving(channel):
                     mirror.save_checkpoint()
-                    await self._set_phase(channel, SOURCED)
+                    await self._set_phase(channel, phase)
                     logger.info('Stream "%s" is now the source of channel "%s"', mirror.stream, channel.name)
                     return
             is_stalled = self.is_moving(channel) or (mirror.state.error and not mirror.is_blocked)

@@ -31,10 +31,17 @@ from server.extensions.jetstream.directions.switches import Switches
 from server.extensions.jetstream.leadership.former_mirrors import FormerMirrors
 from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.extensions.jetstream.records.alignment import Alignment
-from server.extensions.jetstream.records.binding import CLOSED, REMAINS_KEY, Binding, binding_of, phase_of, remains_of
-from server.extensions.jetstream.records.crossing import current_crossing
+from server.extensions.jetstream.records.binding import REMAINS_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.records.mirror_pb2 import Remains
 from server.extensions.jetstream.records.position import POSITION_KEY, position_in
+from server.extensions.jetstream.records.states import (
+    CLOSED,
+    Direction,
+    direction_of,
+    is_switched,
+    open_crossing,
+    phase_of,
+)
 from server.extensions.jetstream.records.status import BINDING_KEY, NOT_CHECKED, MirrorOrSource
 from server.extensions.jetstream.retention.missing_jobs import copied_in_crossing, uncopied_behind_source
 from server.extensions.jetstream.retention.visits import Visits
@@ -155,9 +162,9 @@ class Bridge(Extension, FormerMirrors):
         observers.append(self._connected)
         port.shell.at_end(partial(observers.remove, self._connected))
         for channel in tuple(state.channels.values()):
-            binding = binding_of(channel)
             is_idle_since_restore = state.restored_ns > 0 and channel.last_timestamp_ns <= state.restored_ns
-            if binding is None or binding.reversed_at or is_idle_since_restore or phase_of(channel):
+            lacks_start = direction_of(channel) in (Direction.UNBOUND, Direction.CROSSING, Direction.REVERSED)
+            if lacks_start or is_idle_since_restore or is_switched(channel):
                 self._note(channel.channel_id)
                 if mirror := self._by_channel.get(channel.channel_id):
                     mirror.save_start()
@@ -182,9 +189,10 @@ class Bridge(Extension, FormerMirrors):
     async def _forbid_batches(self) -> None:
         """Remove `allow_atomic` from the streams whose mirrors have left the configuration (O1602)."""
         for channel in tuple(self.port.state.channels.values()):
-            binding = None if self.is_mirrored(channel.name) or phase_of(channel) else binding_of(channel)
-            if binding and binding.stream and not binding.reversed_at and self._shared.serves(channel):
-                await self._forbid_batches_in(binding.stream)
+            is_unconfigured = not (self.is_mirrored(channel.name) or is_switched(channel))
+            was_mirrored = is_unconfigured and direction_of(channel) in (Direction.MIRRORING, Direction.BLOCKED)
+            if was_mirrored and self._shared.serves(channel):
+                await self._forbid_batches_in((binding_of(channel) or Binding()).stream)
 
     async def _forbid_batches_in(self, stream: str) -> None:
         with suppress(JetStreamError):  # the stream works with the setting too
@@ -215,7 +223,7 @@ class Bridge(Extension, FormerMirrors):
     def _note_messages(self, channel_id: int) -> None:
         """Start or wake a channel's mirror, and schedule the work on the stream of its mirror or source."""
         channel = self.port.state.channels_by_id.get(channel_id)
-        if channel is not None and (self.running(channel) or phase_of(channel)):
+        if channel is not None and (self.running(channel) or is_switched(channel)):
             self.visits.note(channel)
 
     def _alignment(self, channel: Channel) -> Alignment | None:
@@ -229,8 +237,7 @@ class Bridge(Extension, FormerMirrors):
                 return None
             return Alignment.of(channel, runner.stream, runner.first_uncopied - 1, runner.offset, None)
 
-        crossing = current_crossing(channel, runner.stream)
-        if not runner.is_checked or (crossing is not None and crossing.is_open):
+        if not runner.is_checked or open_crossing(channel, runner.stream):
             return None
         position = position_in(channel.extension_state, runner.stream)
         return Alignment.of(channel, runner.stream, channel.last_seq, position.passed - channel.last_seq, position)
@@ -293,8 +300,8 @@ class Bridge(Extension, FormerMirrors):
 
     def _has_mirror(self, channel: Channel) -> bool:
         """Return whether a mirror must run. For a switched channel, its phase decides that instead of the patterns."""
-        if phase := phase_of(channel):
-            return phase == CLOSED and channel.name not in self._sources
+        if is_switched(channel):
+            return phase_of(channel) == CLOSED and channel.name not in self._sources
         return self.is_mirrored(channel.name)
 
     def is_mirrored(self, name: str) -> bool:
@@ -376,8 +383,7 @@ class Bridge(Extension, FormerMirrors):
         if self._stream_of(channel) != mark.stream:
             return 0
         finished_to = self.visits.progress(channel, mark).finished_to
-        crossing = current_crossing(channel, mark.stream)
-        if crossing is not None and crossing.is_open and self._source(channel.name):
+        if (crossing := open_crossing(channel, mark.stream)) and self._source(channel.name):
             return max(finished_to, copied_in_crossing(channel, mark, binding_of(channel) or Binding(), crossing))
         return finished_to
 
@@ -412,7 +418,7 @@ class Bridge(Extension, FormerMirrors):
         """Return the stream of the channel's source or mirror, or "" if it has neither."""
         if copy := self._source(channel.name) or self._view(channel):
             return copy.stream
-        is_source_pending = bool(phase_of(channel))
+        is_source_pending = is_switched(channel)
         return (binding_of(channel) or Binding()).stream if is_source_pending else ""
 
     def is_behind(self, channel: Channel) -> bool:
@@ -454,7 +460,7 @@ class Bridge(Extension, FormerMirrors):
             return [self.port.feeds[name].setting, domain]
         if not self.is_mirrored(name):
             channel = self.port.state.channels.get(name)
-            return [domain] if channel is not None and phase_of(channel) else []
+            return [domain] if channel is not None and is_switched(channel) else []
         stream = self._stream_names.get(name)
         naming = f'jetstream streams "{name}={stream}"' if stream else f'the default stream name for "{name}"'
         return [f'jetstream mirror "{name}"', naming, f'jetstream prefix "{self._options.prefix}"', domain]

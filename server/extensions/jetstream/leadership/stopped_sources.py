@@ -8,8 +8,9 @@ from typing import Final
 
 from server.config.jetstream import JetStreamOptions
 from server.config.units import quote
-from server.extensions.jetstream.records.binding import Binding, binding_of, phase_of
+from server.extensions.jetstream.records.binding import Binding, binding_of
 from server.extensions.jetstream.records.position import position_in
+from server.extensions.jetstream.records.states import is_switched, phase_of
 from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import Channel, State
 
@@ -22,7 +23,7 @@ NOT_CONFIGURED: Final = "the publishers have moved to JetStream, but the leader 
 def switched_channels(state: State) -> Iterator[Channel]:
     """Yield the channels whose publishers have moved, except copies of another cluster group's channels."""
     for name, channel in state.channels.items():
-        if phase_of(channel) and name not in state.arriving and name not in state.stale:
+        if is_switched(channel) and name not in state.arriving and name not in state.stale:
             yield channel
 
 

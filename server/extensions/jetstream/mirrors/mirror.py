@@ -20,15 +20,16 @@ from server.extensions.jetstream.client.stream_limits import apply_limits, limit
 from server.extensions.jetstream.client.streams import Info, allow_batches
 from server.extensions.jetstream.copying import stages
 from server.extensions.jetstream.copying.frames import BATCH_MIN
-from server.extensions.jetstream.copying.guarantees import FINISHED_KEY, explained
+from server.extensions.jetstream.copying.guarantees import explained
 from server.extensions.jetstream.copying.runner import Runner, Shared
 from server.extensions.jetstream.copying.stages import BridgeEvent, BridgeStage
 from server.extensions.jetstream.copying.stream_view import hole_count
 from server.extensions.jetstream.mirrors.ledger import REMOVED, Ledger
 from server.extensions.jetstream.mirrors.locating import Locator
 from server.extensions.jetstream.mirrors.writing import Writer
-from server.extensions.jetstream.records.binding import Binding, phase_of
+from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.records.mirror_pb2 import Remains
+from server.extensions.jetstream.records.states import FINISHED_KEY, is_switched, phase_of
 from server.extensions.jetstream.records.status import BINDING_KEY, NOT_CHECKED
 from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import Channel
@@ -302,7 +303,7 @@ class Mirror(Runner):
     async def _write(self) -> None:
         """Wait for this mirror's turn, and write one batch, or the messages that are too few for one."""
         window = self._writer.window
-        async with self._shared.turns.turn(self, is_urgent=self._is_check_due or bool(phase_of(self.channel))):
+        async with self._shared.turns.turn(self, is_urgent=self._is_check_due or is_switched(self.channel)):
             end = min(self._deliverable_to, window.sent + BATCH_MIN)
             while window.sent < end and self.is_checked:
                 self._ledger.require_channel()

@@ -17,7 +17,7 @@ from server.extensions.jetstream.records.position import position_in
 from server.extensions.jetstream.records.status import BINDING_KEY, SHOWN_RANGES_MAX, Losses, count_of, ranges_of
 from server.protocol.bridge_status import BridgeStatus, Ranges
 from store.entries.stream_offset import HasOffset
-from store.machine.extension_state import KEPT_PREFIX, PUBLISHERS_KEY
+from store.machine.extension_state import KEPT_PREFIX
 from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
@@ -25,11 +25,6 @@ logger = logging.getLogger(__name__)
 CHECKPOINT_KEY: Final = "jetstream.checkpoint"
 REMAINS_KEY: Final = KEPT_PREFIX + BINDING_KEY
 RECREATIONS_KEY: Final = "jetstream.recreations"
-
-CLOSED: Final = b"closed"
-"""The phase of a channel that refuses publishes, and whose mirror still runs."""
-SOURCED: Final = b"source"
-"""The phase of a channel that refuses publishes, and whose source is the stream in its binding."""
 
 _SCALARS: Final = tuple(set(pb.Binding.DESCRIPTOR.fields_by_name) - {"lost", "lost_ranges", "unmirrored"})
 
@@ -161,11 +156,6 @@ def binding_of(channel: Channel) -> Binding | None:
     scalars = {name: getattr(record, name) for name in _SCALARS}
     losses = Losses(record.lost, ranges_of(record.lost_ranges)[-SHOWN_RANGES_MAX:])
     return Binding(losses=losses, unmirrored=ranges_of(record.unmirrored)[-SHOWN_RANGES_MAX:], **scalars)
-
-
-def phase_of(channel: Channel) -> bytes:
-    """Return CLOSED or SOURCED if the channel's publishers have moved to JetStream, and otherwise nothing."""
-    return channel.extension_state.get(PUBLISHERS_KEY, b"")
 
 
 def checkpoint_of(values: Mapping[str, bytes]) -> pb.Checkpoint:

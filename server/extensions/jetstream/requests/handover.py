@@ -17,10 +17,11 @@ from server.extensions.jetstream.client.api import RECORD_OVERHEAD_BYTES, JetStr
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.consumers.checks import first_needed, has_backlog, receives_all
 from server.extensions.jetstream.consumers.creation import list_consumers
-from server.extensions.jetstream.copying.guarantees import FINISHED_KEY, finished_settings, require_accepted
+from server.extensions.jetstream.copying.guarantees import require_accepted
 from server.extensions.jetstream.directions import crossing_sizes
 from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.records.binding import binding_of
+from server.extensions.jetstream.records.states import FINISHED_KEY, finished_settings
 from server.extensions.jetstream.sources.source import Source
 from server.extensions.port import BrokerPort
 from server.protocol.migration_requests import HandOverStream, PlanHandover, StreamHandover

@@ -24,8 +24,8 @@ from server.extensions.jetstream.directions.crossing_room import Chunk
 from server.extensions.jetstream.directions.displacement import displacement_refusal
 from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.mirrors.mirror import Mirror
-from server.extensions.jetstream.records.binding import SOURCED, Binding, binding_of, phase_of
-from server.extensions.jetstream.records.crossing import crossing_of
+from server.extensions.jetstream.records.binding import Binding, binding_of
+from server.extensions.jetstream.records.states import SOURCED, Direction, direction_of, is_switched, phase_of
 from server.extensions.jetstream.records.status import STARTING
 from server.extensions.jetstream.requests.handover import record_settings
 from server.extensions.jetstream.sources.source import Source
@@ -62,7 +62,7 @@ class PublisherMoves:
         channel = self._find(request)
         if request.back:
             await self._check_back(channel, force=request.force)
-        elif phase_of(channel):
+        elif is_switched(channel):
             await self._refresh(channel)
         else:
             exchange = await self._check_forward(channel, request)
@@ -83,13 +83,13 @@ class PublisherMoves:
             move.unread = unread if request.force else 0
             return move
 
-        if phase_of(channel):
+        if is_switched(channel):
             await self._refresh(channel)
         else:
             await self._check_forward(channel, request)
             await self._bridge.switches.close(channel)
-        await _wait_until(lambda: self._is_moved(channel) or not phase_of(channel))
-        if not phase_of(channel):  # the caller would repeat the request, and so undo the other one
+        await _wait_until(lambda: self._is_moved(channel) or not is_switched(channel))
+        if not is_switched(channel):  # the caller would repeat the request, and so undo the other one
             raise ServerError("another command has moved the publishers back", Cause.PREREQUISITE)
         return self._report(channel, back=False)
 
@@ -98,12 +98,12 @@ class PublisherMoves:
             raise ServerError("--force is allowed only with --back", Cause.ARGUMENT)
         channel = self._port.admin.channel(request.channel)
         # An entry can be added for a switched channel, and must not prevent its phase from being removed.
-        if channel.name in self._port.options.jetstream.sources() and not (request.force and phase_of(channel)):
+        if channel.name in self._port.options.jetstream.sources() and not (request.force and is_switched(channel)):
             text = (
                 f"channel {quote(channel.name)} has a `source` entry, which decides its direction instead: "
                 "remove that from the configuration, and restart"
             )
-            raise ServerError(f"{text}. {_FORCE}" if request.back and phase_of(channel) else text, Cause.SETTING)
+            raise ServerError(f"{text}. {_FORCE}" if request.back and is_switched(channel) else text, Cause.SETTING)
         return channel
 
     # ---- the reply
@@ -115,7 +115,7 @@ class PublisherMoves:
 
     def _is_moved(self, channel: Channel) -> bool:
         source = self._bridge.running(channel)
-        return isinstance(source, Source) and not source.is_in_doubt and not _is_crossing(channel)
+        return isinstance(source, Source) and not source.is_in_doubt and direction_of(channel) is not Direction.CROSSING
 
     def _report(self, channel: Channel, *, back: bool) -> PublishersMove:
         binding = binding_of(channel) or Binding()
@@ -124,7 +124,7 @@ class PublisherMoves:
             stream=binding.stream,
             subject=self._port.options.jetstream.prefix + channel.name,
             phase=phase_of(channel).decode(),
-            is_done=not phase_of(channel) if back else self._is_moved(channel),
+            is_done=not is_switched(channel) if back else self._is_moved(channel),
         )
         if (runner := self._bridge.running(channel)) is None:  # after --force, no mirror need match the channel
             progress = {"direction": "to", "last_sequence": 0, "lag": None, "trouble": ""}
@@ -137,7 +137,7 @@ class PublisherMoves:
         if isinstance(runner, Source):
             move.owed = status.appending
             move.unread = status.lag or 0
-        elif phase_of(channel):
+        elif is_switched(channel):
             move.owed = status.lag or 0
         is_being_resolved = not back and isinstance(runner, Mirror) and runner.is_blocked
         if status.trouble not in STARTING and not is_being_resolved:
@@ -231,7 +231,7 @@ class PublisherMoves:
         await asyncio.sleep(QUIET_S)
         info = await stream_info(self._jetstream, source.stream)
         if info["state"]["last_seq"] != last:
-            if _is_crossing(channel):
+            if direction_of(channel) is Direction.CROSSING:
                 raise ServerError(
                     "the channel's messages are still being appended to the stream: try again later", Cause.TRANSIENT
                 )
@@ -274,11 +274,6 @@ def stream_refusal(info: Info, incoming: Chunk) -> str:
             f"or change that policy (nats stream edit {config['name']})"
         )
     return ""
-
-
-def _is_crossing(channel: Channel) -> bool:
-    crossing = crossing_of(channel)
-    return crossing is not None and crossing.is_open
 
 
 async def _require_caught_up(mirror: Mirror) -> None:

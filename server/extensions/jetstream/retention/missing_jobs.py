@@ -4,9 +4,10 @@ All sequences here are channel sequences, unless their names say otherwise.
 """
 
 from server.broker.channels import Uncopied
-from server.extensions.jetstream.records.binding import Binding, binding_of, checkpoint_of, phase_of, recreations_of
-from server.extensions.jetstream.records.crossing import Crossing, crossing_of, current_crossing
+from server.extensions.jetstream.records.binding import Binding, binding_of, checkpoint_of, recreations_of
+from server.extensions.jetstream.records.crossing import Crossing
 from server.extensions.jetstream.records.position import position_in
+from server.extensions.jetstream.records.states import is_switched, open_crossing
 from server.extensions.jetstream.records.status import count_of
 from store.entries.operations import MoveMark
 from store.machine.state import Channel
@@ -23,8 +24,7 @@ def uncopied_behind_source(channel: Channel, stream: str) -> Uncopied:
             stream, binding.first_uncopied(values, stream, binding.in_stream(checkpoint_of(values).confirmed))
         )
 
-    crossing = crossing_of(channel)
-    if crossing is None or not crossing.is_open:
+    if (crossing := open_crossing(channel, stream)) is None:
         return Uncopied()
     return Uncopied(stream, crossing.remaining[0][0] if crossing.remaining else channel.last_seq + 1)
 
@@ -45,9 +45,9 @@ def lasting_surplus(channel: Channel, mark: MoveMark) -> int:
     """
     if recreations_of(channel.extension_state, mark.stream).created_ns > mark.stream_time_ns:
         return 0
-    binding, crossing = binding_of(channel), current_crossing(channel, mark.stream)
-    if crossing is not None and crossing.is_open:
+    if open_crossing(channel, mark.stream):
         return 0
+    binding = binding_of(channel)
     if binding is not None and binding.stream == mark.stream:
         end = binding.mirrored_to(mark.stream)
         if end is None or position_in(channel.extension_state, mark.stream).passed < end:
@@ -67,7 +67,7 @@ def copied_in_crossing(channel: Channel, mark: MoveMark, binding: Binding, cross
 
     if crossing.remaining:
         last = crossing.remaining[0][0] - 1
-    elif phase_of(channel):
+    elif is_switched(channel):
         last = channel.last_seq
     else:  # behind a `source` entry, a client may have published the later jobs
         last = end

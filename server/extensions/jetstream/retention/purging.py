@@ -12,7 +12,7 @@ from server.extensions.jetstream.client.api import JetStreamError
 from server.extensions.jetstream.client.reading import probe
 from server.extensions.jetstream.client.stream_limits import is_trimmed
 from server.extensions.jetstream.copying.runner import Shared
-from server.extensions.jetstream.records.binding import phase_of
+from server.extensions.jetstream.records.states import is_switched
 from server.extensions.jetstream.retention.job_release import StreamReading
 from server.extensions.jetstream.retention.purge_rules import first_wanted, is_worth_purging, slowest_of
 from store.machine.state import Channel
@@ -26,7 +26,7 @@ async def trim(shared: Shared, channel: Channel, reading: StreamReading, visit_a
     alignment, info, limits = reading.alignment, reading.stream, shared.port.limits_of(channel.name)
     if not is_trimmed(info["config"], channel.name):
         return ""
-    wanted = first_wanted(info, limits, is_switched=bool(phase_of(channel)))
+    wanted = first_wanted(info, limits, is_switched=is_switched(channel))
     needed, slowest = slowest_of(reading.consumers, wanted)
 
     if info["config"]["discard"] == "new" and is_worth_purging(info, wanted):

@@ -37,7 +37,7 @@ from server.extensions.jetstream.client.reading import (
 )
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying import stages, stream_view
-from server.extensions.jetstream.copying.guarantees import Guarantees, evictions, explained, finished_settings
+from server.extensions.jetstream.copying.guarantees import Guarantees, evictions, explained
 from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.runner import Runner, Shared
 from server.extensions.jetstream.copying.stages import BridgeEvent
@@ -51,7 +51,6 @@ from server.extensions.jetstream.records.binding import (
     REMAINS_KEY,
     Binding,
     binding_of,
-    phase_of,
     recreations_of,
     remains_of,
 )
@@ -66,6 +65,7 @@ from server.extensions.jetstream.records.position import (
     anchor_of,
     decode,
 )
+from server.extensions.jetstream.records.states import finished_settings, is_switched, open_crossing, phase_of
 from server.extensions.jetstream.records.status import NOT_ATTACHED, SHOWN_RANGES_MAX, count_of
 from server.extensions.jetstream.sources import position_channel
 from server.extensions.jetstream.sources.selection import SubjectSelection
@@ -175,7 +175,7 @@ class Source(Runner):
         binding = self._binding() if self._binding().stream == self.stream else Binding()
         if (channel := self._channel) is not None:
             progress["phase"] = phase_of(channel).decode()
-            if (crossing := current_crossing(channel, self.stream)) and crossing.is_open:
+            if crossing := open_crossing(channel, self.stream):
                 progress["appending"] = count_of(crossing.remaining)
                 binding = crossing.without_owed(binding)
         return binding.status(values_of(self._port.state, self.name), self.name, self.stream, **progress)
@@ -187,7 +187,7 @@ class Source(Runner):
     @property
     def _is_switched(self) -> bool:
         """Whether `move-publishers`, and not an entry of the configuration, has given the channel this source."""
-        return self._channel is not None and bool(phase_of(self._channel))
+        return self._channel is not None and is_switched(self._channel)
 
     @property
     def _has_slow_heartbeats(self) -> bool:

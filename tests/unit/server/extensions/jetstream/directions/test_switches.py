@@ -4,7 +4,8 @@ import pytest
 
 from server.config.jetstream import JetStreamOptions
 from server.extensions.jetstream.directions.crossing_room import Chunk
-from server.extensions.jetstream.records.binding import CLOSED, SOURCED, Binding, phase_of
+from server.extensions.jetstream.records.binding import Binding
+from server.extensions.jetstream.records.states import CLOSED, SOURCED, phase_of
 from server.extensions.jetstream.records.status import BINDING_KEY
 from server.extensions.jetstream.requests.commands import handlers
 from server.extensions.jetstream.requests.publisher_moves import stream_refusal

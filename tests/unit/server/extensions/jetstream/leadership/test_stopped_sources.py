@@ -4,7 +4,8 @@ import pytest
 
 from server.config.jetstream import JetStreamOptions
 from server.extensions.jetstream.leadership.stopped_sources import NOT_CONFIGURED, startup_refusal
-from server.extensions.jetstream.records.binding import SOURCED, Binding
+from server.extensions.jetstream.records.binding import Binding
+from server.extensions.jetstream.records.states import SOURCED
 from server.extensions.jetstream.records.status import BINDING_KEY
 from store.entries.operations import CreateChannel, Operation, SetExtensionState, SetPublishers
 from tests.support.leader.harness import leading
