@@ -18,7 +18,7 @@ from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.copying.stream_view import hole_count, holes_of, stored_message, view_of
 from server.extensions.jetstream.mirrors.after_source import past_copies
 from server.extensions.jetstream.mirrors.ledger import REMOVED, Ledger
-from server.extensions.jetstream.mirrors.writing import Writer
+from server.extensions.jetstream.mirrors.writing import MirrorWriter
 from server.extensions.jetstream.records.binding import Binding, remains_of
 from server.extensions.jetstream.records.status import SHOWN_RANGES_MAX
 from store.entries.message import timestamp_ns
@@ -30,7 +30,7 @@ logger = logging.getLogger(__name__)
 class Locator:
     """Moves a mirror's binding and writer to the end of its stream. The asynchronous methods raise JetStreamError."""
 
-    def __init__(self, shared: Shared, ledger: Ledger, writer: Writer, *, is_new: bool) -> None:
+    def __init__(self, shared: Shared, ledger: Ledger, writer: MirrorWriter, *, is_new: bool) -> None:
         self.written = 0 if is_new else ledger.channel.last_seq
         """The highest channel sequence that any mirror may have written to the stream before the last check."""
         self.sole_writer_ns = 0

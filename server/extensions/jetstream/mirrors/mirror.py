@@ -26,7 +26,7 @@ from server.extensions.jetstream.copying.stages import BridgeEvent, BridgeStage
 from server.extensions.jetstream.copying.stream_view import hole_count
 from server.extensions.jetstream.mirrors.ledger import REMOVED, Ledger
 from server.extensions.jetstream.mirrors.locating import Locator
-from server.extensions.jetstream.mirrors.writing import Writer
+from server.extensions.jetstream.mirrors.writing import MirrorWriter
 from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.records.mirror_pb2 import Remains
 from server.extensions.jetstream.records.states import FINISHED_KEY, is_switched, phase_of
@@ -50,7 +50,7 @@ class Mirror(Runner):
         self.channel = channel
         self._replicas = destination.replicas
         self._ledger = Ledger(shared, channel, destination, initial)
-        self._writer = Writer(shared, self._ledger, self._wakeup)
+        self._writer = MirrorWriter(shared, self._ledger, self._wakeup)
         self._locator = Locator(shared, self._ledger, self._writer, is_new=initial.is_new)
         self._limits: EffectiveLimits | None = None
         """The channel's limits at the last check."""

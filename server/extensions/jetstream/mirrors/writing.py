@@ -98,7 +98,7 @@ class Window:
             self.error = self.error or error
 
 
-class Writer:
+class MirrorWriter:
     """The writing side of one mirror. It sets `wakeup` at each reply. The asynchronous methods raise JetStreamError."""
 
     def __init__(self, shared: Shared, ledger: Ledger, wakeup: asyncio.Event) -> None:
