@@ -8,6 +8,7 @@ from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client import stream_creation, streams
+from server.extensions.jetstream.directions import change
 from server.extensions.jetstream.directions.appending import StreamAppender
 from server.extensions.jetstream.directions.crossing_room import Capacity
 from server.extensions.jetstream.durables import first_move
@@ -16,7 +17,7 @@ from server.extensions.jetstream.durables.move import DurableMove
 from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.records.alignment import Alignment
 from server.extensions.jetstream.records.binding import Binding
-from server.extensions.jetstream.sources import position_channel, source
+from server.extensions.jetstream.sources import position_channel
 from tests.simulation.defects import DEFECTS, Defect
 
 _claim = streams.claim
@@ -108,13 +109,13 @@ DEFECTS |= {
     ),
     "appended_copy_returns": Defect(
         "a source copies appended messages back to their channel",
-        lambda: [(source, "is_appended", lambda *_: False)],
+        lambda: [(change, "is_appended", lambda *_: False)],
         "early_publisher",
         ("duplicate",),
     ),
     "crossing_without_room": Defect(
         "a crossing ignores the limits of both sides",
-        lambda: [(source, "capacity_of", lambda *_: Capacity(math.inf, math.inf))],
+        lambda: [(change, "capacity_of", lambda *_: Capacity(math.inf, math.inf))],
         "backlog_as_large_as_the_limits",
         ("avoidable",),
     ),

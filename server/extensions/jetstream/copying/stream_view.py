@@ -13,7 +13,7 @@ from server.extensions.jetstream.client.streams import CLUSTER_KEY, Info, metada
 from server.extensions.jetstream.copying.frames import HeaderStamp, stamp_of
 from server.extensions.jetstream.copying.resume import StreamView
 from server.extensions.jetstream.copying.runner import Shared
-from server.extensions.jetstream.records.binding import Binding
+from server.extensions.jetstream.records.binding import Binding, binding_of
 from server.extensions.jetstream.records.position import (
     NO_ANCHOR,
     Anchor,
@@ -22,6 +22,7 @@ from server.extensions.jetstream.records.position import (
     anchor_of,
     is_renumbered,
 )
+from store.entries.message import timestamp_ns
 from store.entries.ranges import Ranges
 from store.machine.state import Channel
 from store.store import Store
@@ -161,3 +162,27 @@ async def has_messages_after(jetstream: JetStream, stream: str, sequence: int) -
         return True
     # The probe may have read a replica that lags, whereas the stream's leader answers this request.
     return bool(await if_found(jetstream.request(f"STREAM.MSG.GET.{stream}", seq=sequence + 1, next_by_subj=">")))
+
+
+def is_mirrored_from(
+    store: Store, channel: Channel, stream: str, message: StreamMessage, *, needs_binding: bool
+) -> bool:
+    """Return whether a mirror of `channel`, or of a deleted channel of that name, wrote `message` to `stream`.
+
+    Headers alone are no proof, because the mirrors of other channels and clusters write the same ones. With
+    `needs_binding`, the result is False unless the channel's binding names `stream`.
+    """
+    if b"Stan-Sequence" not in message.headers or (stamp := stamp_of(message.headers)).sequence is None:
+        return False
+    binding = binding_of(channel) or Binding()
+    if not (is_bound := binding.stream == stream):
+        binding = Binding()  # a mirror that ran below feature level 4 left none, and had no offset
+    if message.sequence < binding.start + binding.offset:
+        return True
+    if (needs_binding and not is_bound) or not message.sequence - binding.offset == stamp.sequence <= channel.last_seq:
+        return False
+    if stamp.timestamp_ns and (stored := stored_message(store, channel, stamp.sequence)):
+        return timestamp_ns(stored) == stamp.timestamp_ns
+    if 0 < binding.reversed_at <= stamp.sequence:
+        return False  # the channel was restored, and has reused the sequence
+    return is_bound or message.subject.endswith(channel.name.encode())

@@ -14,13 +14,12 @@ from server.broker.loading import read_loaded, until_loaded
 from server.errors import ServerError
 from server.extensions.jetstream.client import names
 from server.extensions.jetstream.client.api import stream_info
-from server.extensions.jetstream.client.reading import StreamMessage, probe
+from server.extensions.jetstream.client.reading import probe
 from server.extensions.jetstream.client.streams import Info, channel_of
-from server.extensions.jetstream.copying.frames import stamp_of
 from server.extensions.jetstream.copying.lost_end import kept_to
 from server.extensions.jetstream.copying.resume import ChannelView, restored_offset, resume
 from server.extensions.jetstream.copying.runner import Shared
-from server.extensions.jetstream.copying.stream_view import state_of, stored_message, view_of
+from server.extensions.jetstream.copying.stream_view import is_mirrored_from, state_of, stored_message, view_of
 from server.extensions.jetstream.mirrors.after_source import past_copies
 from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of, recreations_of
 from server.extensions.jetstream.records.crossing import CROSSING_KEY, Crossing, begun, current_crossing, union
@@ -30,7 +29,6 @@ from server.extensions.jetstream.records.status import BINDING_KEY
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
 from store.machine.state import Channel
-from store.store import Store
 
 logger = logging.getLogger(__name__)
 
@@ -179,27 +177,3 @@ class Reversal:
         """Commit the reversed binding and its crossing in one log entry."""
         self.shared.port.propose(SetExtensionState(self.channel.channel_id, CROSSING_KEY, crossing.encode()))
         await self.shared.record(self.channel.channel_id, BINDING_KEY, binding.encode())
-
-
-def is_mirrored_from(
-    store: Store, channel: Channel, stream: str, message: StreamMessage, *, needs_binding: bool
-) -> bool:
-    """Return whether a mirror of `channel`, or of a deleted channel of that name, wrote `message` to `stream`.
-
-    Headers alone are no proof, because the mirrors of other channels and clusters write the same ones. With
-    `needs_binding`, the result is False unless the channel's binding names `stream`.
-    """
-    if b"Stan-Sequence" not in message.headers or (stamp := stamp_of(message.headers)).sequence is None:
-        return False
-    binding = binding_of(channel) or Binding()
-    if not (is_bound := binding.stream == stream):
-        binding = Binding()  # a mirror that ran below feature level 4 left none, and had no offset
-    if message.sequence < binding.start + binding.offset:
-        return True
-    if (needs_binding and not is_bound) or not message.sequence - binding.offset == stamp.sequence <= channel.last_seq:
-        return False
-    if stamp.timestamp_ns and (stored := stored_message(store, channel, stamp.sequence)):
-        return timestamp_ns(stored) == stamp.timestamp_ns
-    if 0 < binding.reversed_at <= stamp.sequence:
-        return False  # the channel was restored, and has reused the sequence
-    return is_bound or message.subject.endswith(channel.name.encode())

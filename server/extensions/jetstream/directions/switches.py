@@ -57,14 +57,14 @@ class Switches:
     def __init__(
         self,
         shared: Shared,
-        new_mirror: Callable[[Channel, str], Mirror],
+        new_source: Callable[[str, str], Source],
         mirror_ended: Callable[[str], Awaitable[None]],
         redirect: Callable[[Channel], None],
     ) -> None:
         """`redirect` starts or retires a channel's mirror to fit its phase, and then calls `follow`."""
         self._shared = shared
         self._port = shared.port
-        self._new_mirror = new_mirror
+        self._new_source = new_source
         self._mirror_ended = mirror_ended
         self._redirect = redirect
         self._is_started = asyncio.Event()
@@ -171,7 +171,7 @@ class Switches:
             await self._is_started.wait()
             await self._mirror_ended(name)  # the source reads the binding that the mirror leaves
 
-        self._tasks[name] = _SourceTask(self._port, Source(self._shared, name, stream, "", self._new_mirror), may_start)
+        self._tasks[name] = _SourceTask(self._port, self._new_source(name, stream), may_start)
         self._port.feeds[name] = Feed(f'the source "{name}={stream}"', POSITION_KEY, refuses_publishes=True)
 
     def stop_source(self, name: str) -> None:

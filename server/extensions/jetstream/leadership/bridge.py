@@ -27,6 +27,7 @@ from server.extensions.jetstream.client.streams import forbid_batches, info_of
 from server.extensions.jetstream.consumers.watch import MovedConsumers
 from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.runner import Shared
+from server.extensions.jetstream.directions.change import DirectionChange
 from server.extensions.jetstream.directions.switches import Switches
 from server.extensions.jetstream.leadership.former_mirrors import FormerMirrors
 from server.extensions.jetstream.mirrors.mirror import Mirror
@@ -138,11 +139,10 @@ class Bridge(Extension, FormerMirrors):
         self.moved_consumers = MovedConsumers(self._shared, self._stream_of)
         self.differences = self._shared.differences
         self.visits = Visits(self._shared, self._alignment, self.moved_consumers)
-        self.switches = Switches(self._shared, self._new_mirror, self._mirror_ended, self._redirect)
+        self.switches = Switches(self._shared, self._new_source, self._mirror_ended, self._redirect)
         subjects = options.source_subjects()
         self._sources = {
-            name: Source(self._shared, name, stream, subjects.get(name, ""), self._new_mirror)
-            for name, stream in options.sources().items()
+            name: self._new_source(name, stream, subjects.get(name, "")) for name, stream in options.sources().items()
         }
         """The sources that the configuration names. `switches` has those of switched channels."""
         for name, source in self._sources.items():
@@ -328,6 +328,9 @@ class Bridge(Extension, FormerMirrors):
         checks_subject = not self._options.has_prefix
         destination = Destination(cluster, name, subject, self._replicas, stream, self._chosen_names, checks_subject)
         return Mirror(self._shared, channel, destination, initial)
+
+    def _new_source(self, name: str, stream: str, subject: str = "") -> Source:
+        return Source(self._shared, name, stream, subject, partial(DirectionChange, self._shared, self._new_mirror))
 
     def _start_mirror(self, channel: Channel) -> Mirror:
         name, mirror = channel.name, self._new_mirror(channel)

@@ -21,8 +21,7 @@ from server.extensions.jetstream.client.reading import open_consumer, read_batch
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying.resume import CLOCK_SLACK_NS
 from server.extensions.jetstream.copying.runner import Shared
-from server.extensions.jetstream.copying.stream_view import state_of, stored_message
-from server.extensions.jetstream.directions.reversal import is_mirrored_from
+from server.extensions.jetstream.copying.stream_view import is_mirrored_from, state_of, stored_message
 from server.extensions.jetstream.records.mirror_pb2 import StoredMessage
 from server.extensions.jetstream.records.position import SourcePosition, decode
 from server.extensions.jetstream.records.status import BINDING_KEY

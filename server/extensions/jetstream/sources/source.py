@@ -5,8 +5,8 @@ duplicates one. Every consumer starts either at the beginning of the stream or a
 processed, which it must deliver first. A stream that changes while the source attaches therefore cannot make it skip a
 message.
 
-A *check* compares the position with the stream's current state. `stages.SOURCE` has the stages. While a
-crossing is open, the source alternates between copying and appending (`appending.py`).
+A *check* compares the position with the stream's current state. `stages.SOURCE` has the stages. While the
+channel owes messages to the stream, the source's `Changeover` decides how many it copies.
 
 A source is *retired* while its stream has the retention policy "interest" from `finish`. It then reads nothing, because
 JetStream removes a job as soon as its workers have finished it, and would keep every job for a reader that is stuck.
@@ -16,15 +16,15 @@ import asyncio
 import hashlib
 import logging
 import shlex
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, Protocol
 
 from server.broker.loading import read_loaded, until_loaded
 from server.config.units import quote
-from server.errors import RequestError, ServerError
+from server.errors import ServerError
 from server.extensions.jetstream.client import streams
 from server.extensions.jetstream.client.api import JetStreamError, briefly, stream_info
 from server.extensions.jetstream.client.reading import (
@@ -38,23 +38,10 @@ from server.extensions.jetstream.client.reading import (
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying import stages, stream_view
 from server.extensions.jetstream.copying.guarantees import Guarantees, evictions, explained
-from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.runner import Runner, Shared
 from server.extensions.jetstream.copying.stages import BridgeEvent
-from server.extensions.jetstream.directions.appending import StreamAppender, is_appended
-from server.extensions.jetstream.directions.crossing_room import Capacity, capacity_of, count_limit, next_step
-from server.extensions.jetstream.directions.reversal import Reversal, is_mirrored_from
-from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.extensions.jetstream.records import position as positions
-from server.extensions.jetstream.records.binding import (
-    RECREATIONS_KEY,
-    REMAINS_KEY,
-    Binding,
-    binding_of,
-    recreations_of,
-    remains_of,
-)
-from server.extensions.jetstream.records.crossing import current_crossing
+from server.extensions.jetstream.records.binding import RECREATIONS_KEY, Binding, binding_of, recreations_of
 from server.extensions.jetstream.records.mirror_pb2 import Recreations
 from server.extensions.jetstream.records.position import (
     NO_ANCHOR,
@@ -71,7 +58,6 @@ from server.extensions.jetstream.sources import position_channel
 from server.extensions.jetstream.sources.selection import SubjectSelection
 from server.protocol.bridge_status import BridgeStatus
 from store.entries.operations import SetExtensionState
-from store.errors import CorruptionError
 from store.machine.extension_state import values_of
 from store.machine.state import Channel
 
@@ -84,13 +70,30 @@ SERVED_POLL_S: Final = 0.25
 """Interval at which a source checks whether its channel has moved to this cluster group, in seconds."""
 
 
-class _Room(NamedTuple):
-    """What a source may add to its channel while that still owes messages to the stream."""
+class Changeover(Protocol):
+    """Settles what a channel's former mirror has left, for one source. `directions/change.py` implements it."""
 
-    messages: float
-    size: float
-    must_copy: bool = False
-    """Whether the next message is copied even without room, because nothing can be appended before that."""
+    def is_mirrored(self, position: SourcePosition, message: StreamMessage) -> bool: ...
+
+    def is_appended(self, message: StreamMessage) -> bool: ...
+
+    async def end_mirror(self, info: Info, commit_place: Callable[[], Awaitable[None]], *, is_first: bool) -> Info:
+        """End the mirror if the source has just replaced one, and return the stream's current description."""
+
+    async def resume(self, info: Info, position: SourcePosition, *, is_recreated: bool) -> None:
+        """Begin or continue a crossing if the channel owes messages. The source is about to commit `position`."""
+
+    @property
+    def owes_messages(self) -> bool: ...
+
+    async def exchange(self, consumer: ConsumerReader) -> bool:
+        """Copy and append one batch while messages are owed, and return whether both directions work."""
+
+    async def use_pause(self, consumer: ConsumerReader, may_continue: Callable[[], bool]) -> None:
+        """Do what is possible while the source backs off after an error."""
+
+    async def finish_crossing(self, position: SourcePosition) -> SourcePosition:
+        """Finish a crossing once `position` has passed its last copy, and return the committed position."""
 
 
 def _former_key(stream: str) -> str:
@@ -104,15 +107,14 @@ class Source(Runner):
     TABLE, VERB, UNCHECKED = stages.SOURCE, "copy", NOT_ATTACHED
 
     def __init__(
-        self, shared: Shared, name: str, stream: str, subject: str, new_mirror: Callable[[Channel, str], Mirror]
+        self, shared: Shared, name: str, stream: str, subject: str, changeover: Callable[[Source], Changeover]
     ) -> None:
         super().__init__(shared, name)
         self.stream = stream
-        self._new_mirror = new_mirror
         self._selection = SubjectSelection(name, subject)
-        self._position: SourcePosition | None = None
+        self.position: SourcePosition | None = None
         """The committed position as this source last read or wrote it. Only a channel move changes it otherwise."""
-        self._seen: StreamState | None = None
+        self.seen: StreamState | None = None
         """The stream's state at the last check."""
         self._consumer: ConsumerReader | None = None
         self._idle_s = 0
@@ -121,10 +123,6 @@ class Source(Runner):
         """Whether the consumer's last delivery was a heartbeat, although the stream had further messages."""
         self._recreations: Recreations | None = None
         """The record of a recreation that the current check has found, until it is committed with the position."""
-        self._appender: StreamAppender | None = None
-        """The appender of the open crossing. None if there is no such crossing, or if the source is detached."""
-        self._has_append_failed = False
-        """Whether the last failure was that of an append, which leaves the consumer and the position valid."""
         self._weakness = ""
         """How the stream guarantees less than the channel, as of its last description, or ""."""
         self._is_paused = False
@@ -132,13 +130,14 @@ class Source(Runner):
         """Whether the last check has found the source retired or paused. It then has no consumer."""
         self._limits_error = ""
         """The reason why `look` could not update the stream's limits, or ""."""
+        self._changeover = changeover(self)
 
     @property
     def is_served(self) -> bool:
         return self._port.serves(self.name) and not self._port.is_frozen(self.name)
 
     @property
-    def _channel(self) -> Channel | None:
+    def channel(self) -> Channel | None:
         return self._port.state.channels.get(self.name)
 
     def require_active(self) -> None:
@@ -165,29 +164,29 @@ class Source(Runner):
         lag = None
         if self.is_retired:
             lag = 0
-        elif self._seen is not None:
-            lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))
+        elif self.seen is not None:
+            lag = max(self._consumer.pending if self._consumer else 0, self.seen.count_after(passed))
         progress = {"direction": "from", "last_sequence": passed, "lag": lag, "trouble": self.trouble}
         progress["cause"] = self.cause
         progress["subject"] = self._selection.subject
         progress["warning"] = ". ".join(filter(None, (self._limits_error, self._weakness)))
 
-        binding = self._binding() if self._binding().stream == self.stream else Binding()
-        if (channel := self._channel) is not None:
+        binding = self.binding() if self.binding().stream == self.stream else Binding()
+        if (channel := self.channel) is not None:
             progress["phase"] = phase_of(channel).decode()
             if crossing := open_crossing(channel, self.stream):
                 progress["appending"] = count_of(crossing.remaining)
                 binding = crossing.without_owed(binding)
         return binding.status(values_of(self._port.state, self.name), self.name, self.stream, **progress)
 
-    def _binding(self) -> Binding:
+    def binding(self) -> Binding:
         """Return the binding of the channel's former mirror. It names no stream if there was none."""
-        return (self._channel and binding_of(self._channel)) or Binding()
+        return (self.channel and binding_of(self.channel)) or Binding()
 
     @property
-    def _is_switched(self) -> bool:
+    def is_switched(self) -> bool:
         """Whether `move-publishers`, and not an entry of the configuration, has given the channel this source."""
-        return self._channel is not None and is_switched(self._channel)
+        return self.channel is not None and is_switched(self.channel)
 
     @property
     def _has_slow_heartbeats(self) -> bool:
@@ -200,10 +199,10 @@ class Source(Runner):
 
     async def _update_limits(self) -> Info | None:
         """Update the limits of a switched channel's stream, and return its description. A failure becomes a warning."""
-        if not (self._is_switched and self.is_served and self.is_checked):
+        if not (self.is_switched and self.is_served and self.is_checked):
             return None
         try:
-            info = await self._keep_limits()
+            info = await self.keep_limits()
         except JetStreamError as error:
             if str(error) != self._limits_error:
                 logger.warning('Stream "%s" of channel "%s": %s', self.stream, self.name, error)
@@ -212,20 +211,20 @@ class Source(Runner):
         self._limits_error = ""
         return info
 
-    async def _keep_limits(self) -> Info:
+    async def keep_limits(self) -> Info:
         """Return the stream's description, after an update of its limits if the channel is switched."""
-        if self._channel is not None and self._is_switched:
-            info = await self._shared.keep_limits(self._channel, self.stream)
+        if self.channel is not None and self.is_switched:
+            info = await self._shared.keep_limits(self.channel, self.stream)
             info = await streams.forbid_batches(self._jetstream, info)
         else:
             info = await stream_info(self._jetstream, self.stream)
         return info
 
-    def _see(self, info: Info) -> StreamState:
+    def see(self, info: Info) -> StreamState:
         """Remember the stream's description, and return its state."""
         self._weakness = explained(self._shared.differences(self.name, info["config"]))
-        self._seen = stream_view.state_of(info)
-        return self._seen
+        self.seen = stream_view.state_of(info)
+        return self.seen
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
@@ -252,8 +251,6 @@ class Source(Runner):
         if self._consumer is not None:
             self._consumer.close()
         self._consumer = None
-        self._appender = None
-        self._has_append_failed = False
         self._checked_on = 0
         self._was_behind = False
 
@@ -271,9 +268,9 @@ class Source(Runner):
         self.detach()
         self._recreations = None
         info = await stream_info(self._jetstream, self.stream)
-        self._position = before = self._stored_position()
+        self.position = before = self._stored_position()
         self._check_stream(info)
-        self._see(info)
+        self.see(info)
         self.is_retired = self._must_retire(info)
         if self.is_retired:
             return BridgeEvent.CHECKED
@@ -284,15 +281,14 @@ class Source(Runner):
             search_error = self.state.error if self._error_type is position_channel.UnknownPositionError else ""
             read = partial(position_channel.read, self._shared, self.name, info, search_error)
             before = await until_loaded(self._port.shell, read)
-        info = await self._end_mirror(info, before)
-        if self._is_switched:
+        commit_place = partial(self._commit_place, before, stream_view.state_of(info))
+        info = await self._changeover.end_mirror(info, commit_place, is_first=before is None)
+        if self.is_switched:
             with suppress(JetStreamError):  # `look` reports it
-                info = await self._keep_limits()
-        state = self._see(info)
-        step = SourceStep(await self._place(self._position or before, state))
-        if self._channel is not None:
-            await Reversal(self._shared, self._channel, self.stream).check_end(info, step.position)
-            self._appender = await self._resume_crossing(self._channel, state, step.position.passed)
+                info = await self.keep_limits()
+        state = self.see(info)
+        step = SourceStep(await self._place(self.position or before, state))
+        await self._changeover.resume(info, step.position, is_recreated=self._recreations is not None)
         step.pass_missing(step.position.passed + 1, state.removed_to)
         passed, anchor = step.position.passed, step.position.anchor
         may_end_with_hole = state.holes and state.last > passed
@@ -309,34 +305,21 @@ class Source(Runner):
             self._consumer.put_back(messages)
         return BridgeEvent.CHECKED
 
-    async def _resume_crossing(self, channel: Channel, state: StreamState, passed: int) -> StreamAppender | None:
-        """Return an appender if the channel owes messages. `passed` is the position that the check is to commit."""
-        if (crossing := current_crossing(channel, self.stream)) is None:
-            return None
-        # A position falls only if JetStream has lost the stream's end, or if the stream was recreated.
-        committed = self._position or SourcePosition(self.stream)
-        has_lost_copies = passed < crossing.stream_last <= committed.passed and not self._recreations
-        if not (crossing.is_open or has_lost_copies):
-            return None
-        appender = StreamAppender(self._shared, channel, crossing, self._require_channel)
-        await appender.resume(state, passed)
-        return appender
-
     def _check_stream(self, info: Info) -> None:
         """Warn once of a risky choice of stream. Raises JetStreamError if it was mixed up with another channel's."""
         mirrored = streams.channel_of(info["config"]) or self.name
-        own = self._binding().stream
-        if mirrored != self.name and self._position is None and own not in ("", self.stream):
+        own = self.binding().stream
+        if mirrored != self.name and self.position is None and own not in ("", self.stream):
             raise JetStreamError(
                 f'the stream mirrors channel "{mirrored}", and this channel was mirrored to stream "{own}": '
                 f'set the source to "{self.name}={own}"'
             )
-        if self._seen is None and mirrored != self.name:
+        if self.seen is None and mirrored != self.name:
             logger.warning(
                 'Stream "%s" mirrors channel "%s", so its source copies the messages of that channel to channel "%s"',
                 self.stream, mirrored, self.name,
             )  # fmt: skip
-        is_new_entry = self._position is None and not self._is_switched
+        is_new_entry = self.position is None and not self.is_switched
         guarantees = Guarantees.of(self._port, self.name)
         if is_new_entry and guarantees.limits.refuse_when_full and (found := evictions(guarantees, info["config"])):
             raise JetStreamError(
@@ -344,31 +327,11 @@ class Source(Runner):
                 " purge the stream of a `source` entry, so one that refuses publishes stays full until you purge it"
             )
 
-    async def _end_mirror(self, info: Info, before: SourcePosition | None) -> Info:
-        """End the mirror if this source has just replaced one, and return the stream's current config and state."""
-        remains = remains_of(values_of(self._port.state, self.name))
-        if (current := await checked(self._jetstream, info, remains)) != remains:
-            await self._shared.record(self._channel_id(), REMAINS_KEY, current.SerializeToString())
-        if (channel := self._channel) is not None:
-
-            async def finish(first: int, last: int) -> None:
-                # Applications may publish between the mirror's messages. A search for its last one would skip theirs.
-                await self._commit(SourceStep(await self._place(before, stream_view.state_of(info))))
-                await self._new_mirror(channel, self.stream).finish(first, last)
-
-            if await Reversal(self._shared, channel, self.stream).complete(info, finish, is_first=before is None):
-                info = await stream_info(self._jetstream, self.stream)
-        is_known = stream_view.state_of(info).owner or self._binding().stream == self.stream
-        if is_known and not self._is_switched and streams.channel_of(info["config"]) == self.name:
-            with suppress(JetStreamError):  # a source may lack the permission
-                await streams.claim(self._jetstream, info, self._port.options.cluster_id, releases_limits=True)
-        elif self._binding().stream == self.stream:
-            with suppress(JetStreamError):
-                info = await streams.forbid_batches(self._jetstream, info)
-        return info
+    async def _commit_place(self, before: SourcePosition | None, state: StreamState) -> None:
+        await self._commit(SourceStep(await self._place(before, state)))
 
     async def _place(self, before: SourcePosition | None, state: StreamState) -> SourcePosition:
-        first, end = positions.beginning(self.stream, state), self._binding().mirrored_to(self.stream)
+        first, end = positions.beginning(self.stream, state), self.binding().mirrored_to(self.stream)
         if end is None or (before and (before.stream != self.stream or before.passed >= end)):
             return await self._locate(before or first, state)
         # The channel has the mirrored messages, so their removal is no loss, but that of any later one is.
@@ -382,7 +345,7 @@ class Source(Runner):
             return replace(position, stream=stream)
         if position.stream != stream:
             return await self._locate(await self._change_stream(position, state), state)
-        is_mirrored = partial(self._is_mirrored, position)
+        is_mirrored = partial(self._changeover.is_mirrored, position)
         search = partial(stream_view.find_boundary, self._jetstream, stream, state)
         search_old = partial(search, lambda message: position.has_taken(message) or is_mirrored(message))
         last_old, first_new = await until_loaded(self._port.shell, search_old)
@@ -408,9 +371,9 @@ class Source(Runner):
 
     async def _change_stream(self, former: SourcePosition, state: StreamState) -> SourcePosition:
         """Save `former`, the position in the previously configured stream, and return the position in the new one."""
-        channel, record = self._channel, None
-        if channel is not None and self._position is not None:
-            self._require_channel()
+        channel, record = self.channel, None
+        if channel is not None and self.position is not None:
+            self.require_channel()
             record = channel.extension_state.get(_former_key(self.stream))
             await self._shared.record(channel.channel_id, _former_key(former.stream), former.encode())
         logger.warning(
@@ -419,32 +382,22 @@ class Source(Runner):
         )  # fmt: skip
         return positions.beginning(self.stream, state) if record is None else decode(record)
 
-    def _is_mirrored(self, position: SourcePosition, message: StreamMessage) -> bool:
-        assert self._seen is not None
-        store, channel = self._port.store, self._channel
-        is_strict = position.highest > 0 or self._seen.owner not in ("", self._port.options.cluster_id)
-        return channel is not None and is_mirrored_from(store, channel, self.stream, message, needs_binding=is_strict)
-
-    def _is_appended(self, message: StreamMessage) -> bool:
-        channel = self._channel
-        return channel is not None and is_appended(self._port.store, channel, self.stream, message)
-
     async def confirm(self) -> BridgeEvent:
         if not self.is_checked:
             raise ConsumerLostError("the connection to NATS was interrupted")
         info = await self._update_limits() if self._has_slow_heartbeats else None
         info = info or await stream_info(self._jetstream, self.stream)
-        state = self._see(info)
+        state = self.see(info)
         if self._must_retire(info) != self.is_retired:
             raise ConsumerLostError("the stream's retention policy has changed")
         if self.is_retired:
             return BridgeEvent.CHECKED
 
-        assert self._position is not None
+        assert self.position is not None
         self._selection.warn_of_other_subjects(info)
-        if await stream_view.has_reused_sequences(self._jetstream, self._position, state):
+        if await stream_view.has_reused_sequences(self._jetstream, self.position, state):
             raise ConsumerLostError("the stream has lost its last messages or was recreated")
-        self._require_channel()
+        self.require_channel()
         return BridgeEvent.CHECKED
 
     # ---- copying
@@ -464,138 +417,59 @@ class Source(Runner):
         consumer.deliveries.quiet_heartbeat_s = heartbeat_s
         self._idle_s = 0
         while self._idle_s < CHECK_IDLE_S and self.is_served:
-            if self._appender is not None and self._appender.crossing.remaining:
-                await self._exchange(consumer, self._appender)
+            if self._changeover.owes_messages:
+                if await self._changeover.exchange(consumer):
+                    self._handle(BridgeEvent.PROGRESS)
             else:
-                await self._finish_crossing()
+                assert self.position is not None
+                self.position = await self._changeover.finish_crossing(self.position)
                 if not consumer.pending:
                     self._handle(BridgeEvent.PROGRESS)
-                if await self._copy_batch(consumer):
+                if await self.copy_batch(consumer):
                     self._handle(BridgeEvent.PROGRESS)
             if self._is_check_due:
                 break
         return BridgeEvent.CHECK_DUE
 
-    async def _copy_batch(self, consumer: ConsumerReader, room: _Room | None = None) -> bool:
-        """Wait for the consumer, store the messages that fit into `room`, and return whether the position moved."""
-        position, seen = self._position, self._seen
+    async def copy_batch(
+        self, consumer: ConsumerReader, fitting: Callable[[list[StreamMessage]], int] | None = None
+    ) -> bool:
+        """Wait for the consumer, store its messages or the first `fitting` ones, and return whether there were any."""
+        position, seen = self.position, self.seen
         assert position is not None
         assert seen is not None
         if not await consumer.wait(may_block=not self._is_check_due):
             return False
 
-        messages = await consumer.read(prefetch=room is None)  # the messages that are put back would pile up
+        messages = await consumer.read(prefetch=fitting is None)  # the messages that are put back would pile up
         is_behind = not messages and seen.last > position.passed
         if is_behind and self._was_behind:  # the first heartbeat may have been sent before they were stored
             raise ConsumerLostError("the consumer does not deliver the stream's last messages")
         self._idle_s = 0 if messages else self._idle_s + consumer.deliveries.heartbeat_s
         self._was_behind = is_behind
 
-        if room is not None:
-            end = await read_loaded(self._port.shell, partial(self._end_of_room, position, messages, room))
+        if fitting is not None:
+            end = await read_loaded(self._port.shell, partial(fitting, messages))
             consumer.put_back(messages[end:])
             messages = messages[:end]
         if not messages:
             return False
 
         max_bytes = self._port.data_max_bytes(self.name, len(messages))
-        is_mirrored, is_selected = partial(self._is_mirrored, position), self._selection.matches
-        taking = partial(positions.take, position, messages, max_bytes, is_mirrored, is_selected, self._is_appended)
+        changeover, is_selected = self._changeover, self._selection.matches
+        is_mirrored = partial(changeover.is_mirrored, position)
+        taking = partial(
+            positions.take, position, messages, max_bytes, is_mirrored, is_selected, changeover.is_appended
+        )
         await self._commit(await read_loaded(self._port.shell, taking))
         return True
 
-    # ---- a crossing
-
-    async def _exchange(self, consumer: ConsumerReader, appender: StreamAppender) -> None:
-        """Copy and then append one batch, as far as neither evicts what the other side still lacks (O1340)."""
-        info = await stream_info(self._jetstream, self.stream)
-        self._see(info)
-        has_unread = self._unread() > 0
-
-        has_copied, refusal = False, None
-        if has_unread:
-            # Even without room in the channel, the source can pass the channel's own messages.
-            room = await self._room(appender, info)
-            try:
-                has_copied = await self._copy_batch(consumer, room)
-            except RequestError as error:  # a full work queue may only get room once its jobs are appended
-                refusal = error
-        if self.state.failures and has_copied and self._unread():
-            return  # an append that keeps failing must not keep the stream's messages from the channel's subscribers
-
-        info = await self._keep_limits()
-        self._see(info)
-        in_stream = count_limit(info["config"])  # the appender measures the bytes
-        capacity = Capacity(self._channel_capacity(appender, info), in_stream)
-        step = next_step(capacity, channel_span=appender.span, stream_span=self._unread(), has_copied=True)
-        assert self._position is not None
-        try:
-            has_appended = await appender.append(info, consumer, step.append, self._position.passed)
-        except JetStreamError as error:
-            self._has_append_failed = not isinstance(error, ConsumerLostError)
-            raise
-        if refusal:
-            raise refusal
-
-        if has_unread and not (has_copied or has_appended):
-            # Each side is full of what the other lacks. If this evicts a message, that is counted as a loss.
-            await self._copy_batch(consumer, _Room(0, 0, must_copy=True))
-        self._handle(BridgeEvent.PROGRESS)
-
     async def _use_pause(self, end: float) -> None:
-        """After a failed append, copy what the channel has room for, so that its subscribers need not wait (O1334)."""
-        consumer, appender = self._consumer, self._appender
-        if not self._has_append_failed or consumer is None or appender is None:
-            return
+        def may_continue() -> bool:
+            return asyncio.get_running_loop().time() < end and self.is_served and not self._is_check_due
 
-        loop = asyncio.get_running_loop()
-        with suppress(ServerError, CorruptionError):  # the next attempt reports an error that persists
-            while loop.time() < end and self.is_served and not self._is_check_due:
-                if not await consumer.wait():
-                    continue
-                info = await stream_info(self._jetstream, self.stream)
-                self._see(info)
-                has_copied = await self._copy_batch(consumer, await self._room(appender, info))
-                if not has_copied and self._unread() and consumer.deliveries.messages:  # the channel is full
-                    return
-
-    def _unread(self) -> int:
-        """Return the number of stream sequences after the position, as of the stream's last description."""
-        assert self._position is not None
-        assert self._seen is not None
-        return max(self._seen.last - self._position.passed, 0)
-
-    def _channel_capacity(self, appender: StreamAppender, info: Info) -> float:
-        return capacity_of(appender.channel, self._port.limits_of(self.name), info).channel
-
-    async def _room(self, appender: StreamAppender, info: Info) -> _Room:
-        size = await read_loaded(self._port.shell, appender.room_bytes)
-        return _Room(self._channel_capacity(appender, info) - appender.span, size)
-
-    def _end_of_room(self, position: SourcePosition, messages: list[StreamMessage], room: _Room) -> int:
-        """Return how many of `messages` fit into `room`. The channel's own messages need none."""
-        port, channel = self._port, self._channel
-        if channel is None:
-            raise ConsumerLostError("the channel has moved")
-        overhead = port.max_payload - port.data_max_bytes(self.name, len(messages)) + channel.limits.message_overhead
-        count = size = 0
-        for index, message in enumerate(messages):
-            if self._is_appended(message) or self._is_mirrored(position, message):
-                continue
-            count += 1
-            size += len(message.payload) + overhead
-            is_forced = room.must_copy and index == 0
-            if (count > room.messages or size > room.size) and not is_forced:
-                return index
-        return len(messages)
-
-    async def _finish_crossing(self) -> None:
-        """Finish a crossing in which nothing is left to append, once the source has passed the last copy."""
-        appender, position = self._appender, self._position
-        assert position is not None
-        if appender is not None and position.passed >= appender.crossing.stream_last:
-            self._position = await appender.finish(position)
-            self._appender = None
+        if self._consumer is not None:
+            await self._changeover.use_pause(self._consumer, may_continue)
 
     # ---- the stored position
 
@@ -603,28 +477,28 @@ class Source(Runner):
         record = values_of(self._port.state, self.name).get(POSITION_KEY)
         return None if record is None else decode(record)
 
-    def _require_channel(self) -> None:
-        if not self.is_served or self._stored_position() != self._position:
+    def require_channel(self) -> None:
+        if not self.is_served or self._stored_position() != self.position:
             raise ConsumerLostError("the channel has moved")
 
-    def _channel_id(self) -> int:
+    def channel_id(self) -> int:
         """Return the channel's ID, and create it if necessary. A record needs no room in a full work queue (O1324)."""
-        if (channel := self._channel) is not None and self.is_served:
+        if (channel := self.channel) is not None and self.is_served:
             return channel.channel_id
         return self._port.check_append(self.name, "", b"", is_source=True)
 
     async def _commit(self, step: SourceStep) -> None:
         """Store the step's messages and position in one log entry, unless that would change nothing."""
-        self._require_channel()
+        self.require_channel()
         recreations, self._recreations = self._recreations, None
-        if step.payloads or step.position != self._position or recreations:
-            channel_id = self._channel_id()
+        if step.payloads or step.position != self.position or recreations:
+            channel_id = self.channel_id()
             last = self._port.append(self.name, "", *step.payloads, is_source=True)[1] if step.payloads else 0
             if recreations:
                 self._port.propose(SetExtensionState(channel_id, RECREATIONS_KEY, recreations.SerializeToString()))
             position = replace(step.position, copied_to=last or step.position.copied_to)
             await self._shared.record(channel_id, POSITION_KEY, position.encode(), last)
-            self._position = position
+            self.position = position
         if recreations:
             logger.warning(
                 'Stream "%s" was recreated: channel "%s" lacks any messages that the deleted stream had after its '

@@ -9,7 +9,7 @@ from server.broker.channels import ChannelBridge
 from server.errors import RequestError
 from server.extensions.jetstream.client.reading import StreamMessage
 from server.extensions.jetstream.copying.runner import Shared
-from server.extensions.jetstream.directions.reversal import is_mirrored_from
+from server.extensions.jetstream.copying.stream_view import is_mirrored_from
 from server.extensions.jetstream.records.binding import BINDING_KEY, Binding
 from server.extensions.jetstream.records.position import SourcePosition, take
 from server.extensions.jetstream.sources import position_channel
