@@ -5,7 +5,7 @@ each acknowledged message must have reached both sides once, or be counted as lo
 stream during the exchange, a loss is allowed only if both sides were full of messages that the other lacked.
 
 The leader is a generator. A leader change discards it at a `yield`, and keeps only the replicated state. The model
-shares only `next_step` with the server. It omits displaced messages, byte limits, restores, durables and `--back`.
+shares only `append_room` with the server. It omits displaced messages, byte limits, restores, durables and `--back`.
 """
 
 import random
@@ -15,11 +15,18 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from server.extensions.jetstream.directions.crossing_room import Capacity, ExchangeStep, next_step
+from server.extensions.jetstream.directions.crossing_room import append_room
 
 LIMIT = 6
 CHUNK = 4
 STEPS = 40
+
+
+class ExchangeStep(NamedTuple):
+    """The most messages to copy to the channel, or to append to the stream. Exactly one of them is not 0."""
+
+    copy: int = 0
+    append: int = 0
 
 
 class Flaw(Enum):
@@ -109,8 +116,15 @@ class World:
             return ExchangeStep(append=CHUNK)
         if self.flaw is Flaw.COPY_FIRST and stream_span:
             return ExchangeStep(copy=CHUNK)
-        capacity = Capacity(LIMIT, LIMIT)
-        return next_step(capacity, channel_span=channel_span, stream_span=stream_span, has_copied=has_copied)
+        if not channel_span:
+            return ExchangeStep(copy=CHUNK)
+
+        # An append has priority after a copy, so that a busy stream cannot starve it.
+        may_copy = stream_span > 0 and channel_span < LIMIT
+        if (room := append_room(LIMIT, stream_span)) and (has_copied or not may_copy):
+            return ExchangeStep(append=room)
+        # If both sides are full of what the other lacks, one copy evicts a message and makes room in the stream.
+        return ExchangeStep(copy=LIMIT - channel_span if may_copy else 1)
 
     def append(self, count: int) -> Iterator[None]:
         first = min(max(self.next, first_of(self.channel)), self.owed_to + 1)

@@ -18,7 +18,7 @@ from server.extensions.jetstream.copying import stream_view
 from server.extensions.jetstream.copying.lost_end import checked
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.directions.appending import StreamAppender, is_appended
-from server.extensions.jetstream.directions.crossing_room import Capacity, capacity_of, count_limit, next_step
+from server.extensions.jetstream.directions.crossing_room import append_room, capacity_of, count_limit
 from server.extensions.jetstream.directions.reversal import Reversal
 from server.extensions.jetstream.mirrors.mirror import Mirror
 from server.extensions.jetstream.records.binding import REMAINS_KEY, remains_of
@@ -134,12 +134,10 @@ class DirectionChange:
 
         info = await self._source.keep_limits()
         self._source.see(info)
-        in_stream = count_limit(info["config"])  # the appender measures the bytes
-        capacity = Capacity(self._channel_capacity(appender, info), in_stream)
-        step = next_step(capacity, channel_span=appender.span, stream_span=self._unread(), has_copied=True)
+        count = append_room(count_limit(info["config"]), self._unread())  # the appender measures the bytes
         assert self._source.position is not None
         try:
-            has_appended = await appender.append(info, consumer, step.append, self._source.position.passed)
+            has_appended = await appender.append(info, consumer, count, self._source.position.passed)
         except JetStreamError as error:
             self._has_append_failed = not isinstance(error, ConsumerLostError)
             raise
@@ -171,12 +169,10 @@ class DirectionChange:
         assert self._source.seen is not None
         return max(self._source.seen.last - self._source.position.passed, 0)
 
-    def _channel_capacity(self, appender: StreamAppender, info: Info) -> float:
-        return capacity_of(appender.channel, self._port.limits_of(self._source.name), info).channel
-
     async def _room(self, appender: StreamAppender, info: Info) -> _Room:
         size = await read_loaded(self._port.shell, appender.room_bytes)
-        return _Room(self._channel_capacity(appender, info) - appender.span, size)
+        capacity = capacity_of(appender.channel, self._port.limits_of(self._source.name), info)
+        return _Room(capacity.channel - appender.span, size)
 
     async def _copy(self, consumer: ConsumerReader, room: _Room) -> bool:
         assert self._source.position is not None

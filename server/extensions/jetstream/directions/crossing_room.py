@@ -36,30 +36,9 @@ class Capacity(NamedTuple):
     stream: float
 
 
-class ExchangeStep(NamedTuple):
-    """The most messages to copy to the channel, or to append to the stream. Exactly one of them is not 0."""
-
-    copy: int = 0
-    append: int = 0
-
-
-def next_step(capacity: Capacity, *, channel_span: int, stream_span: int, has_copied: bool = False) -> ExchangeStep:
-    """Choose what to exchange next. `channel_span` is 0 if nothing is owed, and `stream_span` if nothing is unread.
-
-    `has_copied` means that the last step was a copy. An append then has priority, so a busy stream cannot starve it.
-    """
-    if not channel_span:
-        return ExchangeStep(copy=STEP_MAX)
-
-    channel_room = int(min(capacity.channel - channel_span, STEP_MAX))
-    stream_room = int(min(capacity.stream - stream_span, STEP_MAX))
-    may_copy = stream_span > 0 and channel_room > 0
-    if stream_room > 0 and (has_copied or not may_copy):
-        return ExchangeStep(append=stream_room)
-    if may_copy:
-        return ExchangeStep(copy=channel_room)
-    # Both sides are full of what the other lacks. The eviction is counted as a loss, and makes room in the stream.
-    return ExchangeStep(copy=1)
+def append_room(stream_capacity: float, stream_span: int) -> int:
+    """Return how many messages can be appended without evicting one that the source has not read."""
+    return max(int(min(stream_capacity - stream_span, STEP_MAX)), 0)
 
 
 def capacity_of(channel: Channel, limits: EffectiveLimits, info: Info, mean: int = 0) -> Capacity:
@@ -103,7 +82,7 @@ def limit_refusal(
 ) -> str:
     """Return the refusal of an exchange whose messages do not all fit both sides, or "".
 
-    `next_step` could exchange more, but would evict messages before the subscribers and consumers have read them.
+    A source could exchange more, but would evict messages before the subscribers and consumers have read them.
     """
     if not owed:
         return ""

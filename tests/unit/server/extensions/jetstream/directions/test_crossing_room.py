@@ -8,11 +8,9 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.directions.crossing_room import (
     STEP_MAX,
-    Capacity,
-    ExchangeStep,
+    append_room,
     capacity_of,
     limit_refusal,
-    next_step,
     shortage,
 )
 from store.entries.operations import Limits
@@ -34,26 +32,14 @@ def stream(*, is_managed=False, mean=0, **settings):
 
 
 @pytest.mark.spec("O1340")
-@pytest.mark.parametrize(
-    ("channel_span", "stream_span", "has_copied", "step"),
-    [
-        (0, 99, True, ExchangeStep(copy=STEP_MAX)),
-        (20, 5, False, ExchangeStep(copy=30)),
-        (20, 5, True, ExchangeStep(append=45)),
-        (20, 50, True, ExchangeStep(copy=30)),
-        (20, 0, False, ExchangeStep(append=50)),
-        (50, 1, False, ExchangeStep(append=49)),  # a copy would evict the first owed message
-        (50, 50, False, ExchangeStep(copy=1)),
-    ],
-)
-def test_step_evicts_nothing_unless_both_sides_are_full(channel_span, stream_span, has_copied, step):
-    chosen = next_step(Capacity(50, 50), channel_span=channel_span, stream_span=stream_span, has_copied=has_copied)
-    assert chosen == step
+@pytest.mark.parametrize(("unread", "room"), [(0, 50), (5, 45), (50, 0), (60, 0)])
+def test_append_evicts_no_unread_message(unread, room):
+    assert append_room(50, unread) == room
 
 
 @pytest.mark.spec("O1340")
 def test_step_without_limits_is_finite():
-    assert next_step(Capacity(math.inf, math.inf), channel_span=1, stream_span=0) == ExchangeStep(append=STEP_MAX)
+    assert append_room(math.inf, 0) == STEP_MAX
 
 
 @pytest.mark.spec("O1340")
