@@ -177,9 +177,10 @@ def is_mirrored_from(
     binding = binding_of(channel) or Binding()
     if not (is_bound := binding.stream == stream):
         binding = Binding()  # a mirror that ran below feature level 4 left none, and had no offset
-    if message.sequence < binding.start + binding.offset:
+    if message.sequence < binding.in_stream(binding.start):
         return True
-    if (needs_binding and not is_bound) or not message.sequence - binding.offset == stamp.sequence <= channel.last_seq:
+    is_in_place = binding.in_channel(message.sequence) == stamp.sequence <= channel.last_seq
+    if (needs_binding and not is_bound) or not is_in_place:
         return False
     if stamp.timestamp_ns and (stored := stored_message(store, channel, stamp.sequence)):
         return timestamp_ns(stored) == stamp.timestamp_ns

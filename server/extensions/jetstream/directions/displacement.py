@@ -29,8 +29,8 @@ async def displacement_refusal(jetstream: JetStream, channel: Channel) -> str:
 async def count_displaced(jetstream: JetStream, channel: Channel) -> int:
     """Count the listed losses in whose place the stream has an unread message. Raises JetStreamError."""
     binding = binding_of(channel) or Binding()
-    losses = binding.losses.before(binding.blocked_at + binding.offset) if binding.blocked_at else binding.losses
-    floor = max(position_in(channel.extension_state, binding.stream).passed + 1, binding.start + binding.offset)
+    losses = binding.losses.before(binding.in_stream(binding.blocked_at)) if binding.blocked_at else binding.losses
+    floor = max(position_in(channel.extension_state, binding.stream).passed + 1, binding.in_stream(binding.start))
     count = 0
     for first, last in losses.ranges:
         if last < floor:

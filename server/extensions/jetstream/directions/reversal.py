@@ -21,9 +21,8 @@ from server.extensions.jetstream.copying.resume import ChannelView, restored_off
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.copying.stream_view import is_mirrored_from, state_of, stored_message, view_of
 from server.extensions.jetstream.mirrors.after_source import past_copies
-from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of, recreations_of
+from server.extensions.jetstream.records.binding import Binding, binding_of, checkpoint_of, recreations_of
 from server.extensions.jetstream.records.crossing import CROSSING_KEY, Crossing, begun, current_crossing, union
-from server.extensions.jetstream.records.mirror_pb2 import Checkpoint
 from server.extensions.jetstream.records.position import SourcePosition
 from server.extensions.jetstream.records.status import BINDING_KEY
 from store.entries.message import timestamp_ns
@@ -68,7 +67,7 @@ class Reversal:
         if end > last:
             await self._commit(binding)
             return True
-        await self._begin(binding, begun(binding, ((end, last),), end + binding.offset))
+        await self._begin(binding, begun(binding, ((end, last),), binding.in_stream(end)))
         logger.info(
             'Stream "%s" has become the source of channel "%s", and lacks %d of its messages, which are now appended: '
             "%s", self.stream, self.channel.name, last + 1 - end, reason,
@@ -88,9 +87,9 @@ class Reversal:
             return
 
         logger.warning('Stream "%s" has lost the mirrored messages %d to %d', self.stream, kept + 1, end)
-        first, last = max(kept + 1 - binding.offset, binding.start), binding.reversed_at - 1
-        if kept + 1 < first + binding.offset:  # these had an earlier offset, so their channel sequences are unknown
-            binding = binding.with_loss(kept + 1, first + binding.offset - 1)
+        first, last = max(binding.in_channel(kept + 1), binding.start), binding.reversed_at - 1
+        if kept + 1 < binding.in_stream(first):  # these had an earlier offset, so their channel sequences are unknown
+            binding = binding.with_loss(kept + 1, binding.in_stream(first - 1))
         if first > last:
             await self._commit(binding)
             return
@@ -156,18 +155,15 @@ class Reversal:
     async def _mirrored_end(self, info: Info, binding: Binding) -> tuple[int, bool]:
         """Return the first channel sequence after the mirrored ones, and whether the stream has nothing after those."""
         stream = view_of(self.shared, info, self.channel, binding)
-        saved = self._checkpoint()
+        saved = checkpoint_of(self.channel.extension_state)
         last, backup_ns = self.channel.last_seq, self.shared.port.state.restored_ns
         is_known = saved.HasField("confirmed") or (binding_of(self.channel) or binding).is_new
         written = saved.confirmed if is_known else last  # a removed message may be an application's
         channel = ChannelView(last, self._timestamp_of, written, 0, saved.floors.items(), backup_ns)
         resumed = await until_loaded(self.shared.port.shell, partial(resume, binding, stream, channel))
-        end = resumed.blocked_at or stream.last_seq + 1 - resumed.offset
+        end = resumed.blocked_at or resumed.in_channel(stream.last_seq + 1)
         is_writable = not resumed.blocked_at and resumed.offset == binding.offset
-        return max(end, binding.start, binding.origin - binding.offset), is_writable
-
-    def _checkpoint(self) -> Checkpoint:
-        return Checkpoint.FromString(self.channel.extension_state.get(CHECKPOINT_KEY, b""))
+        return max(end, binding.start, binding.in_channel(binding.origin)), is_writable
 
     async def _commit(self, binding: Binding) -> None:
         if binding != binding_of(self.channel):
