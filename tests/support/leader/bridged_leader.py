@@ -6,7 +6,8 @@ from functools import partial
 import pytest
 
 from server.config.jetstream import JetStreamOptions
-from server.extensions.jetstream.leadership.bridge import Bridge, JetStreamConnection
+from server.extensions.jetstream.leadership.bridge import Bridge
+from server.extensions.jetstream.leadership.connection import JetStreamConnection
 from server.nats.dial import Security
 from server.node.extensions import build_extensions
 from tests.support.leader import harness as leader_harness

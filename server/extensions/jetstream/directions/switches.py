@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 from server.broker.channels import Feed
 from server.broker.ingest.batches import Done
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.jetstream.client.api import POLL_INTERVAL_S, RETRY_DELAYS_S
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.mirrors.mirror import Mirror
@@ -92,7 +92,8 @@ class Switches:
         if self.is_moving(channel):
             raise ServerError(
                 f"channel {quote(channel.name)} is moving to another cluster group, or is being deleted: "
-                "run the command again when that has finished"
+                "run the command again when that has finished",
+                Cause.TRANSIENT,
             )
 
     # ---- requests. They raise ServerError.

@@ -75,8 +75,8 @@ class Counterpart(Protocol):
 def counterpart_of(bridge: Bridge, channel: Channel) -> Counterpart:
     """Return the channel's counterpart, or raise RequestError."""
     if channel.name in bridge.port.feeds:
-        return SourceMatch(bridge.port, bridge.jetstream, bridge.source_of(channel), channel)
-    return _Mirrored(bridge.jetstream, bridge.mirror_of(channel), channel)
+        return SourceMatch(bridge.port, bridge.jetstream, bridge.runners.source_of(channel), channel)
+    return _Mirrored(bridge.jetstream, bridge.runners.mirror_of(channel), channel)
 
 
 class _Mirrored(HasOffset):

@@ -59,7 +59,7 @@ async def roll_back(bridge: Bridge, move_lock: asyncio.Lock, request: FindConsum
     if request.force or (isinstance(request, MoveDurableBack) and not request.delete):
         floor = floor._replace(deletes=False)
 
-    if isinstance(source := bridge.running(rollback.channel), Source) and not request.force:
+    if isinstance(source := bridge.runners.running(rollback.channel), Source) and not request.force:
         source.require_active()
     if rollback.mark is None and rollback.wanted is not None and floor.problem and not (is_change or floor.is_absent):
         raise ServerError(

@@ -30,7 +30,7 @@ async def names_in_use(bridge: Bridge, channel: Channel, stream: Info, name: str
     def steps() -> Iterator[None]:
         for one in filter(None, map(state.channels.get, {channel.name, channel_of(stream["config"]), *port.feeds})):
             yield
-            runner = bridge.running(one)
+            runner = bridge.runners.running(one)
             is_sharing = runner is not None and runner.stream == stream_name
             for index, key in enumerate((*one.subscription_ids, *one.group_ids)):
                 if not index % DURABLES_PER_STEP:

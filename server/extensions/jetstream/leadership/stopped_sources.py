@@ -8,6 +8,7 @@ from typing import Final
 
 from server.config.jetstream import JetStreamOptions
 from server.config.units import quote
+from server.errors import Cause
 from server.extensions.jetstream.records.binding import Binding, binding_of
 from server.extensions.jetstream.records.position import position_in
 from server.extensions.jetstream.records.states import is_switched, phase_of
@@ -64,6 +65,7 @@ def stopped_status(channel: Channel) -> BridgeStatus:
         last_sequence=position_in(values, binding.stream).passed,
         lag=None,
         trouble=NOT_CONFIGURED,
+        cause=Cause.SETTING.value,
         phase=phase_of(channel).decode(),
     )
 

@@ -49,7 +49,7 @@ def handlers(bridge: Bridge) -> Handlers:
     def handle(work: Callable[[Any], Awaitable[object]], request: Request[Any], done: Respond[object]) -> None:
         async def run() -> None:
             try:
-                await bridge.complete()
+                await bridge.runners.complete()
                 result = await work(request)
             except (ServerError, CorruptionError) as error:
                 result = refusal_of(error) if isinstance(error, RequestError) else Refusal(str(error))

@@ -53,8 +53,8 @@ async def hand_over(bridge: Bridge, request: PlanHandover | HandOverStream) -> S
     """Carry out or preview the handover of a channel's stream. Raises ServerError."""
     port, jetstream = bridge.port, bridge.jetstream
     channel = port.admin.channel(request.channel)
-    bridge.switches.require_here(channel)
-    runner, binding = bridge.running(channel), binding_of(channel)
+    bridge.runners.switches.require_here(channel)
+    runner, binding = bridge.runners.running(channel), binding_of(channel)
     has_source = isinstance(runner, Source)
     is_ready = runner is not None and (has_source or port.receives_dead_letters(channel.name))
     if runner is None or not is_ready or runner.bridge_status().is_switching:

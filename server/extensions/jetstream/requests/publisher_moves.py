@@ -87,7 +87,7 @@ class PublisherMoves:
             await self._refresh(channel)
         else:
             await self._check_forward(channel, request)
-            await self._bridge.switches.close(channel)
+            await self._bridge.runners.switches.close(channel)
         await _wait_until(lambda: self._is_moved(channel) or not is_switched(channel))
         if not is_switched(channel):  # the caller would repeat the request, and so undo the other one
             raise ServerError("another command has moved the publishers back", Cause.PREREQUISITE)
@@ -110,11 +110,11 @@ class PublisherMoves:
 
     async def _refresh(self, channel: Channel) -> None:
         """Make the status of a switched channel current, which also ends the backoff after an error."""
-        if (runner := self._bridge.running(channel)) is not None:
+        if (runner := self._bridge.runners.running(channel)) is not None:
             await briefly(runner.refresh(), WAIT_S)
 
     def _is_moved(self, channel: Channel) -> bool:
-        source = self._bridge.running(channel)
+        source = self._bridge.runners.running(channel)
         return isinstance(source, Source) and not source.is_in_doubt and direction_of(channel) is not Direction.CROSSING
 
     def _report(self, channel: Channel, *, back: bool) -> PublishersMove:
@@ -126,7 +126,7 @@ class PublisherMoves:
             phase=phase_of(channel).decode(),
             is_done=not is_switched(channel) if back else self._is_moved(channel),
         )
-        if (runner := self._bridge.running(channel)) is None:  # after --force, no mirror need match the channel
+        if (runner := self._bridge.runners.running(channel)) is None:  # after --force, no mirror need match the channel
             progress = {"direction": "to", "last_sequence": 0, "lag": None, "trouble": ""}
             move.lost = binding.status(channel.extension_state, channel.name, binding.stream, **progress).lost
             return move
@@ -149,10 +149,10 @@ class PublisherMoves:
     async def _check_forward(self, channel: Channel, request: _Request) -> _Exchange:
         """Refuse a switch that would leave the publishers with nowhere to publish, or that would lose messages."""
         port, name = self._port, channel.name
-        self._bridge.switches.require_here(channel)
+        self._bridge.runners.switches.require_here(channel)
         if port.receives_dead_letters(name):
             raise ServerError("it receives dead letters, and needs only its mirror", Cause.ARGUMENT)
-        if not isinstance(mirror := self._bridge.running(channel), Mirror):
+        if not isinstance(mirror := self._bridge.runners.running(channel), Mirror):
             raise ServerError(
                 f"channel {quote(name)} is not mirrored: add it to jetstream.mirror, and restart", Cause.SETTING
             )
@@ -200,12 +200,12 @@ class PublisherMoves:
         # A closed channel can get its source at any moment, and then needs the checks for that.
         while phase := phase_of(channel):
             await self._check_back(channel, force=force)
-            if await self._bridge.switches.reopen(channel, may_stop_source=force or phase == SOURCED):
+            if await self._bridge.runners.switches.reopen(channel, may_stop_source=force or phase == SOURCED):
                 return
 
     async def _check_back(self, channel: Channel, *, force: bool) -> None:
         """Refuse to reopen a channel whose mirror would be blocked at once, or would not run at all."""
-        self._bridge.switches.require_here(channel)
+        self._bridge.runners.switches.require_here(channel)
         if force or phase_of(channel) != SOURCED:
             return
         try:
@@ -216,13 +216,13 @@ class PublisherMoves:
             raise ServerError(f"{error}{risk}. {_FORCE}") from error
 
     async def _require_settled(self, channel: Channel) -> None:
-        if not self._bridge.is_mirrored(channel.name):
+        if not self._bridge.runners.is_mirrored(channel.name):
             raise ServerError(
                 f"no entry of jetstream.mirror matches channel {quote(channel.name)}, so its messages would no longer "
                 "reach the stream: add one, and restart",
                 Cause.SETTING,
             )
-        if not isinstance(source := self._bridge.running(channel), Source):
+        if not isinstance(source := self._bridge.runners.running(channel), Source):
             raise ServerError("the source is starting: run the command again", Cause.TRANSIENT)
         await briefly(source.refresh(), WAIT_S)
         source.require_active()

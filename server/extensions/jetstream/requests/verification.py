@@ -114,7 +114,7 @@ class Verification:
             text = f"channel {format_value(name)} has a source: only a mirrored channel can be compared with its stream"
             raise RequestError(text, field="channel", value=name)
         channel = self.port.admin.channel(name)
-        return channel, self.bridge.mirror_of(channel)
+        return channel, self.bridge.runners.mirror_of(channel)
 
     def _check_unchanged(self, request: CompareMessages, mirror: Mirror) -> None:
         channel = self.port.state.channels_by_id.get(request.id)

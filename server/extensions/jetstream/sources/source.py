@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from server.broker.loading import read_loaded, until_loaded
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import Cause, ServerError
 from server.extensions.jetstream.client import streams
 from server.extensions.jetstream.client.api import JetStreamError, briefly, stream_info
 from server.extensions.jetstream.client.reading import (
@@ -145,7 +145,8 @@ class Source(Runner):
         if self.is_retired:
             raise ServerError(
                 f"`finish` has handed stream {quote(self.stream)} over, so the channel no longer receives its jobs:"
-                f" first run `nats stream edit {shlex.quote(self.stream)} --retention limits`"
+                f" first run `nats stream edit {shlex.quote(self.stream)} --retention limits`",
+                Cause.SETTING,
             )
 
     @property

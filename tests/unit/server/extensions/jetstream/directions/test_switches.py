@@ -73,15 +73,15 @@ def test_reopened_channel_is_mirrored(leader: Leader, phase: bytes, force: bool)
 
 def test_source_runs_again_if_the_log_refuses_to_reopen_its_channel(leader: Leader) -> None:
     restart_in(leader, SOURCED, Binding("S"))
-    stopped = extension(leader).source_of(leader.channel("foo"))
+    stopped = extension(leader).runners.source_of(leader.channel("foo"))
     leader.log.is_applying_at_once = False
     replies = ask(leader, MovePublishers(channel="foo", back=True, force=True))
     leader.log.refuse_next("no")
     leader.loop.move(10)
 
     assert (replies, directions(leader)) == ([Refusal("no")], [("from", "S")])
-    assert extension(leader).source_of(leader.channel("foo")).state.error
-    assert extension(leader).source_of(leader.channel("foo")) is not stopped
+    assert extension(leader).runners.source_of(leader.channel("foo")).state.error
+    assert extension(leader).runners.source_of(leader.channel("foo")) is not stopped
 
 
 @pytest.mark.spec("O1321", "O1323")

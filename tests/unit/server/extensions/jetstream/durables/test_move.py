@@ -134,6 +134,7 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
             visits=SimpleNamespace(progress=lambda *_: UNKNOWN),
             differences=differences,
         )
+        extension.runners = extension
         return [DataApi(port, handlers(extension))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)

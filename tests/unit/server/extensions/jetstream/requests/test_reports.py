@@ -56,6 +56,7 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         port.connect(ChannelBridge(), None)
         extension = SimpleNamespace(port=port, jetstream=SimpleNamespace(link=bridge), complete=bridge.started.wait)
         extension.mirrors_and_sources = lambda: bridge.copies
+        extension.runners = extension
         return [DataApi(port, handlers(extension))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)

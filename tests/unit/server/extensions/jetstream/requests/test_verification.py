@@ -65,6 +65,7 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bridge]:
     def build(port: Any) -> list[DataApi]:
         port.connect(ChannelBridge(), None)
         extension = SimpleNamespace(port=port, jetstream=bridge, complete=bridge.refresh, mirror_of=lambda _: bridge)
+        extension.runners = extension
         return [DataApi(port, handlers(extension))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
