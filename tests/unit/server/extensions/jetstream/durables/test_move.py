@@ -525,6 +525,17 @@ def test_durables_that_would_share_a_name_are_refused(leader: Leader) -> None:
     assert move(leader, consumer="old")["result"] == MOVED | {"consumer": "old"}
 
 
+@pytest.mark.spec("O1275")
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [({}, "possible_loss"), ({"adopt": True, "replace": True}, "argument"), ({"id": 9}, "transient")],
+)
+def test_refusal_keeps_its_code_and_has_a_cause(leader: Leader, bridge: Any, fields: Any, cause: str) -> None:
+    bridge.stored.remove(104)
+    answer = move(leader, **fields)
+    assert (answer["code"], answer["cause"]) == ("refused", cause)
+
+
 def test_consumers_of_other_moved_durables_are_not_listed(bridge: Any) -> None:
     known = {f"d{number}" for number in range(50)}
     bridge.consumers = dict.fromkeys(known) | {"other": {"name": "other"}}  # a listing would fail on these
