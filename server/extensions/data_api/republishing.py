@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError
 from server.broker.loading import after_load
 from server.broker.requests.administration import RangeRemoval
 from server.broker.retention.room import CopyAllowances
+from server.broker.source_refusals import refusal_in
 from server.errors import RequestError
 from server.extensions.port import BrokerPort, Committed, Handlers, Respond
 from server.protocol import names, responses
@@ -145,23 +146,14 @@ def _last(channel: Channel, wanted: int | None) -> int:
 def _copy_refusal(port: BrokerPort, name: str) -> str:
     if not (refusal := port.write_refusal(name)):
         return ""
-    moved = "durables" if refusal == responses.DURABLES_MOVED else "publishers"
-    return f"the {moved} of channel {format_value(name)} have moved to JetStream: publish to its stream instead"
+    return f"the {refusal.moved} of channel {format_value(name)} have moved to JetStream: publish to its stream instead"
 
 
-def _with_way_out(refusal: str, name: str) -> str:
-    """Add to the `refusal` of a replay to channel `name` how to proceed, if its applications have moved."""
-    if responses.DURABLES_MOVED in refusal:
-        return (
-            f"{refusal}. To replay, return the durables of channel {format_value(name)} to their old applications "
-            "(`stan-admin jetstream move-durable --back`), replay, and move them again once those have caught up"
-        )
-    if responses.PUBLISHERS_MOVED not in refusal:
-        return refusal
-    return (
-        f"{refusal}. To replay, stop the new publishers, run `stan-admin jetstream move-publishers {shlex.quote(name)}"
-        " --back`, replay, and move the publishers again"
-    )
+def _with_way_out(text: str, name: str) -> str:
+    """Add to the error `text` of a replay to channel `name` how to proceed, if its applications have moved."""
+    if (refusal := refusal_in(text)) is None:
+        return text
+    return f"{text}. To replay, {refusal.way_back.format(channel=format_value(name), argument=shlex.quote(name))}"
 
 
 def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish) -> str:
@@ -183,8 +175,9 @@ def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish
 
 def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
     async def run() -> None:
-        refusal = port.write_refusal(request.target) or await port.destinations.unreachable_reason(request.target)
-        done(_with_way_out(refusal, request.target))
+        refusal = port.write_refusal(request.target)
+        text = refusal.text if refusal else await port.destinations.unreachable_reason(request.target)
+        done(_with_way_out(text, request.target))
 
     _check_name(port, request.target)
     port.shell.start(run, f"Probing channel {format_value(request.target)}", retry_s=None)
