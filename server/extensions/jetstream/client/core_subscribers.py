@@ -1,6 +1,7 @@
 """Finds core NATS subscribers of a mirror's subject with a trace-only message, which NATS does not deliver (O1303).
 
-A stream on that subject would store the messages of core NATS applications, and reply to their requests.
+A stream on that subject would store the messages of core NATS applications, and reply to their requests. A trace
+needs no monitoring port, and also reaches external servers.
 """
 
 import asyncio

@@ -18,7 +18,7 @@ def uncopied_behind_source(channel: Channel, stream: str) -> Uncopied:
     binding = binding_of(channel)
     if binding is None or binding.stream != stream:
         return Uncopied()
-    if not binding.reversed_at:
+    if not binding.reversed_at:  # until the mirror's end is recorded, only its checkpoint is certain
         values = channel.extension_state
         return Uncopied(
             stream, binding.first_uncopied(values, stream, binding.in_stream(checkpoint_of(values).confirmed))

@@ -80,7 +80,7 @@ class Visits:
         return known or UNKNOWN
 
     def note(self, channel: Channel) -> None:
-        """Take note of a channel that may have received or removed messages."""
+        """Note that a channel may have changed. Hurry if held jobs fill half its queue, as it may soon refuse."""
         visited, limits = self._of(channel), self._port.limits_of(channel.name)
         changes = _turnover(channel) - visited.turnover
         if not changes:
