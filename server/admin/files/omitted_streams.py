@@ -19,6 +19,7 @@ from server.broker.limits.protection import recorded_fields
 from server.config.units import quote
 from server.extensions.jetstream.client.stream_limits import has_channel_limits
 from server.extensions.jetstream.records.binding import binding_of
+from server.extensions.jetstream.records.states import Direction, direction_of
 from server.runtime.background import start_in_thread
 from server.storage.streams import layout
 from store.machine.state import Channel
@@ -77,8 +78,8 @@ class EmbeddedStreams:
         mirrored: dict[str, tuple[Channel, int]] = {}
         for channel in channels:
             binding = binding_of(channel)
-            if binding is not None and not (binding.reversed_at or binding.blocked_at):
-                mirrored[binding.stream] = channel, channel.last_seq + binding.offset
+            if binding is not None and direction_of(channel) in (Direction.NEW, Direction.MIRRORING):
+                mirrored[binding.stream] = channel, binding.in_stream(channel.last_seq)
 
         accounts = Counter(name for _, name in self.streams)
         names = []

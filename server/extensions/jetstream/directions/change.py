@@ -1,6 +1,6 @@
 """Turns a mirrored channel into a sourced one: ends the mirror, and runs the exchange of a crossing.
 
-Only this module knows both sides. The source calls it at each check, and for each batch while a crossing is open.
+The source knows it only as its `Changeover`, which it calls at each check and for each batch.
 """
 
 from collections.abc import Awaitable, Callable
@@ -153,6 +153,7 @@ class DirectionChange:
         """After a failed append, copy what the channel has room for, so that its subscribers need not wait (O1334)."""
         if not self._has_append_failed or (appender := self._appender) is None:
             return
+
         with suppress(ServerError, CorruptionError):  # the next attempt reports an error that persists
             while may_continue():
                 if not await consumer.wait():

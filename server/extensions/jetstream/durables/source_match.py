@@ -25,6 +25,7 @@ from server.extensions.jetstream.records.crossed_positions import consumer_start
 from server.extensions.jetstream.records.crossing import Crossing
 from server.extensions.jetstream.records.mirror_pb2 import StoredMessage
 from server.extensions.jetstream.records.position import is_marker, position_in
+from server.extensions.jetstream.records.states import open_crossing
 from server.extensions.jetstream.sources.source import Source
 from server.extensions.port import BrokerPort
 from server.protocol.bridge_status import Ranges
@@ -87,8 +88,7 @@ class SourceMatch(HasOffset):
         return position_in(self._channel.extension_state, self.stream).passed - self._channel.last_seq
 
     def check_exchanged(self) -> None:
-        crossing = crossing_with(self._channel, self.stream)
-        if crossing is not None and crossing.is_open:
+        if open_crossing(self._channel, self.stream):
             raise self._refusal(
                 "it is still appending messages that the stream lacks: try again once `stan-admin jetstream status`"
                 " shows that it has finished. `move-publishers` waits for that",

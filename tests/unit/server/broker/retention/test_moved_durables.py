@@ -11,6 +11,8 @@ from server.broker.recent_counts import lost_while_offline
 from server.broker.requests.administration import Administration
 from server.broker.retention.holds import ack_floor, holds
 from server.config.model import StoreLimits
+from server.errors import RequestError
+from server.extensions.jetstream.records.states import DURABLES
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
 from store.entries.operations import MoveMark
@@ -223,3 +225,31 @@ def test_other_client_cannot_take_over_a_moved_durable_that_was_unsubscribed(cap
         leader.feed(leader.client("other").subscribe_bytes("foo", "refused", **scene.options))
         assert (leader.seqs("refused"), scene.durable.moved) == ([], MARK)
         assert "move-durable --back" in caplog.text
+
+
+@pytest.mark.spec("O1280", "O1660")
+@pytest.mark.parametrize("event", ["subscribe", "move-durable", "move-durable --back"])
+@pytest.mark.parametrize("state", DURABLES)
+def test_the_broker_follows_the_bridges_table_of_a_durables_states(scene_with, state, event):
+    def is_offline(scene):
+        key = min(scene.channel.group_ids or scene.channel.subscription_ids)
+        try:
+            return scene.admin.offline_durable("foo", key) is not None
+        except RequestError:
+            return False
+
+    with scene_with() as scene:
+        if state == "online":
+            scene.resume("first")
+        elif state == "moved":
+            scene.mark()
+
+        if event == "subscribe":
+            scene.resume()
+        elif is_offline(scene) and event == "move-durable":  # the bridge makes that check before it changes a mark
+            scene.mark()
+        elif is_offline(scene):
+            scene.unmark(None)
+
+        result = "moved" if scene.durable.moved else "offline" if is_offline(scene) else "online"
+        assert result == DURABLES[state].get(event, state)
