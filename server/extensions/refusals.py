@@ -21,7 +21,10 @@ def refusal_of(error: RequestError) -> Refusal:
     return Refusal(error.wire_text)
 
 
+def code_of(refusal: Refusal) -> ErrorCode:
+    return refusal.code if isinstance(refusal, CodedRefusal) else protocol_code(refusal.text)
+
+
 def error_reply(refusal: Refusal) -> dict[str, object]:
-    if not isinstance(refusal, CodedRefusal):
-        return {"error": refusal.text, "code": protocol_code(refusal.text)}
-    return {"error": refusal.text, "code": refusal.code} | ({"cause": refusal.cause} if refusal.cause else {})
+    cause = refusal.cause if isinstance(refusal, CodedRefusal) else None
+    return {"error": refusal.text, "code": code_of(refusal)} | ({"cause": cause} if cause else {})

@@ -90,7 +90,7 @@ def is_managed(config: Info, key: str) -> bool:
     return metadata_of(config).get(f"stan.{key}") == str(config[key])
 
 
-def is_trimmed(config: Info, channel: str) -> bool:
+def is_purged(config: Info, channel: str) -> bool:
     """Return False for a stream that is not the channel's own, or that has been handed over to the operator."""
     if channel_of(config) != channel or config["retention"] != "limits":
         return False

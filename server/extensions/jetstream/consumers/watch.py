@@ -17,7 +17,7 @@ from server.extensions.jetstream.client.api import (
     stream_info,
     time_ns,
 )
-from server.extensions.jetstream.client.stream_limits import is_trimmed
+from server.extensions.jetstream.client.stream_limits import is_purged
 from server.extensions.jetstream.client.streams import Info, channel_of
 from server.extensions.jetstream.consumers.checks import count_dropped, is_idle, newest_in_use, skipping_setting
 from server.extensions.jetstream.consumers.creation import list_consumers, read_consumer
@@ -234,7 +234,7 @@ class MovedConsumers:
     def _is_purged_queue(self, config: Info) -> bool:
         name = channel_of(config)
         limits = self._port.configured_limits(name) if name in self._port.state.channels else None
-        return limits is not None and limits.is_work_queue and is_trimmed(config, name)
+        return limits is not None and limits.is_work_queue and is_purged(config, name)
 
     def warning(self, channel: Channel) -> str:
         """Name the consumers of a work queue's stream that no durable has moved to, or return "" (O1621)."""

@@ -15,10 +15,9 @@ from server.extensions.jetstream.requests.publisher_moves import PublisherMoves
 from server.extensions.jetstream.requests.reports import BridgeReports
 from server.extensions.jetstream.requests.verification import Verification
 from server.extensions.port import Handlers, Respond
-from server.extensions.refusals import CodedRefusal, refusal_of
+from server.extensions.refusals import CodedRefusal, code_of, refusal_of
 from server.protocol import data_requests as requests
 from server.protocol.data_api import Request
-from server.protocol.error_codes import ErrorCode
 from server.protocol.migration_requests import HandOverStream, PlanHandover
 from server.protocol.publisher_requests import MovePublishers, PlanPublishersMove
 from store.errors import CorruptionError
@@ -54,7 +53,7 @@ def handlers(bridge: Bridge) -> Handlers:
             except (ServerError, CorruptionError) as error:
                 result = refusal_of(error) if isinstance(error, RequestError) else Refusal(str(error))
                 if isinstance(error, ServerError) and error.cause:
-                    result = CodedRefusal(result.text, ErrorCode.REFUSED, error.cause)
+                    result = CodedRefusal(result.text, code_of(result), error.cause)
             except Exception as error:  # noqa: BLE001  a malformed reply from JetStream must not stop the node
                 port.shell.report(error)
                 result = Refusal(f"unexpected error, see the server log: {error!r}")

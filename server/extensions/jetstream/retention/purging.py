@@ -10,7 +10,7 @@ from typing import Final
 from server.config.units import quote
 from server.extensions.jetstream.client.api import JetStreamError
 from server.extensions.jetstream.client.reading import probe
-from server.extensions.jetstream.client.stream_limits import is_trimmed
+from server.extensions.jetstream.client.stream_limits import is_purged
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.records.states import is_switched
 from server.extensions.jetstream.retention.job_release import StreamReading
@@ -21,10 +21,12 @@ TRIMMED_KEY: Final = "jetstream.trimmed"
 """The stream sequence up to which this server has purged what the moved durables' consumers had finished, as text."""
 
 
-async def trim(shared: Shared, channel: Channel, reading: StreamReading, visit_again: Callable[..., None]) -> str:
+async def purge_if_due(
+    shared: Shared, channel: Channel, reading: StreamReading, visit_again: Callable[..., None]
+) -> str:
     """Purge a channel's stream if that is due, and return a warning or "". Raises JetStreamError."""
     alignment, info, limits = reading.alignment, reading.stream, shared.port.limits_of(channel.name)
-    if not is_trimmed(info["config"], channel.name):
+    if not is_purged(info["config"], channel.name):
         return ""
     wanted = first_wanted(info, limits, is_switched=is_switched(channel))
     needed, slowest = slowest_of(reading.consumers, wanted)

@@ -22,7 +22,7 @@ from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.records.alignment import Alignment
 from server.extensions.jetstream.retention.job_release import UNKNOWN, JobProgress, StreamReading, progress_after
 from server.extensions.jetstream.retention.purge_rules import PARTS
-from server.extensions.jetstream.retention.purging import trim
+from server.extensions.jetstream.retention.purging import purge_if_due
 from store.entries.operations import MoveMark
 from store.errors import StoreError
 from store.machine.state import Channel
@@ -156,7 +156,7 @@ class Visits:
         is_mirror_behind = PARTS * (channel.last_seq - alignment.last) >= capacity
         if held or is_mirror_behind:
             self.request(channel, is_urgent=held < held_before and 2 * held_before >= capacity)
-        return await trim(self._shared, channel, reading, partial(self.request, channel))
+        return await purge_if_due(self._shared, channel, reading, partial(self.request, channel))
 
     async def _read(self, channel: Channel, alignment: Alignment, marks: list[MoveMark]) -> StreamReading:
         port, moved = self._port, self._moved

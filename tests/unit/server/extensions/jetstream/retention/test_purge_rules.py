@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from server.config.channel_limits import EffectiveLimits
-from server.extensions.jetstream.client.stream_limits import is_trimmed
+from server.extensions.jetstream.client.stream_limits import is_purged
 from server.extensions.jetstream.retention.purge_rules import first_wanted, is_worth_purging
 
 PLAIN = replace(EffectiveLimits(0, 0, 0, 0, 0), max_msgs=100, max_bytes=10_000)
@@ -35,7 +35,7 @@ def stream(messages, size, **config):
     ],
 )
 def test_operators_stream_is_not_purged(changes, expected):
-    assert is_trimmed(CONFIG | changes, "foo") is expected
+    assert is_purged(CONFIG | changes, "foo") is expected
 
 
 @pytest.mark.spec("O1300", "O1625")
