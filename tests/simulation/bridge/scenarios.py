@@ -319,3 +319,29 @@ def lost_tail_with_an_earlier_offset_before_a_deletion(world: World) -> None:
     world.site.crash(3)
     world.wait(1.0)
     world.delete()
+
+
+@scenario()
+def outage_while_a_source_attaches(world: World) -> None:
+    """The new consumer begins with a message that the channel already has, which must not count as lag."""
+    world.create_stream()
+    world.reverse()
+    world.publish(3)
+    world.catch_up()
+
+    model, stream, pulls = world.site.model, world.checker.stream, []
+    receive = model.receive
+
+    def withhold_pulls(packet: Packet) -> None:
+        consumer = stream.consumers.get(packet.subject.rpartition(".")[2])
+        is_reading = ".MSG.NEXT." in packet.subject and consumer and "headers_only" not in consumer.config
+        (pulls.append if is_reading else receive)(packet)
+
+    model.receive = withhold_pulls
+    world.site.crash(with_leaf=False)
+    world.site.start()
+    world.until(lambda: pulls, "the source did not attach again", 30.0)
+    world.site.crash()
+    world.wait(0.1)
+    assert not world.status().lag
+    model.receive = receive

@@ -17,7 +17,7 @@ import hashlib
 import logging
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, Protocol
@@ -46,6 +46,7 @@ from server.extensions.jetstream.records.mirror_pb2 import Recreations
 from server.extensions.jetstream.records.position import (
     NO_ANCHOR,
     POSITION_KEY,
+    Anchor,
     SourcePosition,
     SourceStep,
     StreamState,
@@ -298,13 +299,21 @@ class Source(Runner):
         await self._commit(step)
         if (former := position_channel.find(self._port, self.name)) and self._port.admin.is_open(former):
             await self._port.shell.wait(partial(self._port.admin.delete_channel, former, None))
-        self._consumer = await open_consumer(self._jetstream, self.stream, anchor[0], attempt=self.state.interruptions)
-        if anchor != NO_ANCHOR or self.state.failures:  # after a failure, the consumer must show that it works
-            messages = await self._consumer.read()
-            if anchor != NO_ANCHOR and not (messages and anchor_of(messages.pop(0)) == anchor):
-                raise ConsumerLostError(f"message {anchor[0]} of the stream changed while the source attached")
-            self._consumer.put_back(messages)
+        self._consumer = await self._attach(anchor)
         return BridgeEvent.CHECKED
+
+    async def _attach(self, anchor: Anchor) -> ConsumerReader:
+        """Return a consumer that has passed `anchor`. Before that, its pending messages would overstate the lag."""
+        consumer = await open_consumer(self._jetstream, self.stream, anchor[0], attempt=self.state.interruptions)
+        with ExitStack() as on_failure:
+            on_failure.callback(consumer.close)
+            if anchor != NO_ANCHOR or self.state.failures:  # after a failure, the consumer must show that it works
+                messages = await consumer.read()
+                if anchor != NO_ANCHOR and not (messages and anchor_of(messages.pop(0)) == anchor):
+                    raise ConsumerLostError(f"message {anchor[0]} of the stream changed while the source attached")
+                consumer.put_back(messages)
+            on_failure.pop_all()
+        return consumer
 
     def _check_stream(self, info: Info) -> None:
         """Warn once of a risky choice of stream. Raises JetStreamError if it was mixed up with another channel's."""
