@@ -63,6 +63,7 @@ EXAMPLES = {
     "groups ls": ("", "has no cluster groups"),
     "groups balance": ("--dry-run", "has no cluster groups"),
     "jetstream progress": ("", "no stream"),
+    "jetstream finish": ("--yes", "no stream was changed"),
     "jetstream status": ("", "no JetStream mirror or source is configured"),
     "jetstream verify": ("orders", "no JetStream mirror or source is configured"),
     "jetstream move-durable": ("orders billing --yes", "no JetStream mirror or source is configured"),

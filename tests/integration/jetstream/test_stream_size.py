@@ -115,5 +115,7 @@ def test_purge_spares_the_backlog_that_publishers_have_written_to_the_stream(tmp
         wait_for_problem(server, 'the stream is not purged, because consumer "d"')
         assert stored(app) == 30
 
-        work(app, "orders", "d", 30)
+        work(app, "orders", "d", 10)
+        wait_until(lambda: stored(app) <= 22, "a purge up to the consumer", timeout_s=TIMEOUT_S)
+        work(app, "orders", "d", 20)
         wait_until(lambda: stored(app) <= 10, "a purge", timeout_s=TIMEOUT_S)

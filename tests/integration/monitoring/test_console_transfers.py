@@ -130,9 +130,10 @@ async def test_switched_channel_is_found_among_many_mirrors_and_a_reload_keeps_t
             ROWS.format("channels"), lambda found: ["mail\nswitched to stream MAIL"] in (r[:1] for r in found)
         )
 
-        await page.run("scrollTo(0, 1200), window.isPrevious = true")
+        # The lower tables may still be loading. Nothing above this position changes its height.
+        await page.run("scrollTo(0, 450), window.isPrevious = true")
         await page.call("Page.reload")
-        await page.until("!window.isPrevious && scrollY === 1200")
+        await page.until("!window.isPrevious && scrollY === 450")
 
         await search(page, "switched")
         await shows(page, "copies", ["mail", "source (switched)", "MAIL", "0", "0", "running"])

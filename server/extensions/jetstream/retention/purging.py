@@ -41,6 +41,8 @@ async def purge_if_due(
     channel_first = alignment.in_stream(channel.first_seq)
     if is_worth_purging(info, end := min(needed, channel_first)):
         await _purge(shared, channel, reading, end)
+        if end < min(wanted, channel_first):  # nothing reports the consumer's further acks
+            visit_again()
     elif is_worth_purging(info, min(wanted, channel_first)):
         return (
             f"the stream is not purged, because consumer {quote(slowest)} is missing or has not acknowledged"
