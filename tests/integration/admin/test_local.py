@@ -145,6 +145,8 @@ def offered(cluster, node, channel):
 
         cluster.wait_until(backlogs, "the durable's backlog is listed")
         (problem,) = backlogs()
+        # The problem comes from the leader, but the details from the node's own store, which may be behind.
+        cluster.wait_until(lambda: monitor.get_json(DETAILS, channel=channel).get("msgs") == 5, "the node's copy")
         pending = monitor.get_json(DETAILS, channel=channel, consumer=problem["consumer_id"])["consumer"]["pending"]
         messages = monitor.get_json(MESSAGES, channel=channel)["messages"]
     return problem["advice"].split("`")[1], [one["get"] for one in messages], [one["skip"] for one in pending]
