@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from math import inf
+from typing import Final
 
 from server.broker.channels import Channels
 from server.broker.limits.in_effect import JobLoss, applicable_limits
@@ -10,8 +11,12 @@ from server.broker.limits.protection import earlier_settings, tightened
 from server.broker.retention.holds import Hold, holds
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from store.errors import CorruptionError, NotLoadedError
+from store.machine.reading import bytes_of
 from store.machine.state import Channel, QueueGroup
 from store.store import Store
+
+MEASURED_MAX_BYTES: Final = 1024 * 1024
+"""The largest backlog that is read to learn its size. The event loop waits for that read."""
 
 
 @dataclass(slots=True)
@@ -49,12 +54,29 @@ class JobLosses:
             if key == "max_msgs":
                 needed: float = count
             elif key == "max_bytes":
-                needed = channel.counted_bytes  # an upper bound: the jobs' own size could take a read of them all
+                needed = self._bytes_from(channel, first, wanted.max_bytes)
             else:
                 needed = self._age_ns(channel, first) if is_draining else inf
             if needed > getattr(wanted, key):
                 return JobLoss(name, key.removesuffix("_ns"), count)
         return None
+
+    def _bytes_from(self, channel: Channel, first: int, max_bytes: int) -> int:
+        """Return an upper bound on what the messages from `first` on count towards the limit `max_bytes`.
+
+        The bound is the whole channel's size, unless the messages are likely to fit and can be read at once.
+        """
+        count = channel.last_seq + 1 - first
+        budget = min(max_bytes, MEASURED_MAX_BYTES)
+        if first == channel.first_seq or bytes_of(channel, count) > budget:
+            return channel.counted_bytes
+        try:
+            seq, messages = self.store.reads.read_messages(channel, first, count, budget)
+        except NotLoadedError, CorruptionError:
+            return channel.counted_bytes
+        if seq != first or len(messages) < count:
+            return channel.counted_bytes
+        return sum(map(len, messages)) + count * channel.limits.message_overhead
 
     def _age_ns(self, channel: Channel, seq: int) -> float:
         try:
