@@ -6,6 +6,9 @@ from functools import partial
 
 import pytest
 
+from server.admin.access.data_requests import send_request
+from server.admin.messages import stored
+from server.protocol.data_requests import PurgeChannel, ReadChannels
 from server.protocol.dead_letter import DeadLetter
 from tests.support.clients.raw_client import RawClient
 from tests.support.clients.worker import ClientWorker, data_of, publish_all
@@ -109,6 +112,32 @@ def test_missing_start_is_an_error_unless_it_stands_for_the_oldest_message(serve
         assert run(*command).status == run(*command, "--from", "1").status == 0
         done = run(*command, "--from", "2")
         assert (done.status, "messages 2 to 3 are no longer stored" in done.err) == (1, True)
+
+
+@pytest.mark.spec("O1561")
+@pytest.mark.parametrize("begin", ["1", "1h"])
+def test_copy_from_the_oldest_message_succeeds_if_that_is_removed_meanwhile(
+    server: ServerProcess, monkeypatch: pytest.MonkeyPatch, begin: str
+) -> None:
+    channel = f"busy-{begin}"
+
+    async def prepare() -> None:
+        async with await RawClient.connect(server.url, "shop") as shop:
+            for _ in range(5):
+                await shop.publish(channel, b"x")
+
+    asyncio.run(prepare())
+    run = partial(in_process, STAN_SERVER=server.url)
+    run("channels", "purge", channel, "--to-seq", "1", "--yes")
+    republish = stored.republish
+
+    def republish_late(address, *arguments):
+        (info,) = send_request(address, ReadChannels(channel=channel)).channels
+        send_request(address, PurgeChannel(channel=channel, id=info.id, first=3))
+        return republish(address, *arguments)
+
+    monkeypatch.setattr(stored, "republish", republish_late)
+    assert run("messages", "copy", channel, f"{channel}-copy", "--from", begin) == (0, "3 copied\n", "")
 
 
 async def bury(url: str, cluster_id: str, count: int) -> None:
