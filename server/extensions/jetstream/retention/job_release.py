@@ -66,7 +66,7 @@ def progress_after(before: JobProgress, mark: MoveMark, reading: StreamReading, 
     is_removed = job <= passed_to and alignment.in_stream(job, mark) <= state.removed_to
     # With `interest` retention, JetStream itself removes the finished jobs, but all others with a deleted consumer.
     removes_finished = stream["config"]["retention"] != "limits" and before.created in ("", consumer["created"])
-    if is_removed and not removes_finished:
+    if is_removed and mark.keeps_jobs and not removes_finished:
         return JobProgress(job - 1, MovedHold("removed"), range(job, passed_to + 1), before.created)
     return JobProgress(passed_to, created=consumer["created"])
 

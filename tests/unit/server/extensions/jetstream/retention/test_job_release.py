@@ -73,6 +73,14 @@ def test_job_that_the_stream_lacks_is_finished_only_if_it_comes_from_a_backup(ch
     assert progress_after(UNKNOWN, MARK, reading, 1).finished_to == expected
 
 
+@pytest.mark.spec("O1623")
+@pytest.mark.parametrize(("floor", "expected"), [(104, 4), (100, 0)])
+def test_durable_that_was_moved_without_keeping_jobs_follows_its_consumer_past_removed_ones(floor, expected):
+    mark = replace(MARK, keeps_jobs=False)
+    after = progress_after(UNKNOWN, mark, StreamReading(SOURCED, {mark: consumer(floor)}, stream(105)), 1)
+    assert (after.finished_to, after.hold.reason) == (expected, "unfinished")
+
+
 @pytest.mark.spec("O1300")
 @pytest.mark.parametrize(
     ("alignment", "expected"),
