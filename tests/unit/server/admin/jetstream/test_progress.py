@@ -109,7 +109,7 @@ def test_warnings_and_empty_outboxes_do_not_block_but_clients_do():
     assert [(row.blocks, len(row.warnings)) for row in found] == [(False, 1), (False, 1)]
 
     (row,) = rows(client_count=3, clients=["x"])
-    assert (row.blocks, row.note) == (True, '3 STAN clients: "x" and 2 more')
+    assert (row.blocks, row.note) == (True, '3 STAN clients: "x" and 2 more. If one has crashed, run `clients close`')
 
 
 @pytest.mark.spec("O1641")
