@@ -8,7 +8,7 @@ from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import stream_info
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.consumers.creation import read_consumer
-from server.extensions.jetstream.consumers.descriptions import Consumers, is_finished
+from server.extensions.jetstream.consumers.descriptions import is_finished
 from server.extensions.jetstream.consumers.naming import ConsumerChoice
 from server.extensions.jetstream.copying.stream_view import state_of
 from server.extensions.jetstream.durables.move import DurableMove
@@ -32,21 +32,20 @@ async def repeat_move(move: DurableMove, mark: MoveMark) -> ConsumerPlan:
         raise ServerError(f"{text}: run `move-durable --back` first", Cause.PREREQUISITE)
 
     existing = await read_consumer(move.jetstream, mark.stream, mark.consumer)
-    consumers = {mark.consumer: existing} if existing else {}
     removed = move.bridge.visits.progress(move.channel, mark).removed if request.accept_loss else range(0)
     accepted_to = max(mark.accepted_to, move.accepted_to(), removed.stop - 1)
     updated = replace(mark, keeps_jobs=True, accepted_to=accepted_to)
-    if mark.consumer in consumers and is_finished(consumers[mark.consumer]):
+    if existing and is_finished(existing):
         stream = await stream_info(move.jetstream, mark.stream)
-        _check_settings(move, mark, consumers[mark.consumer], stream)
-        move.require_guarantees(stream, consumers[mark.consumer])
+        _check_settings(move, mark, existing, stream)
+        move.require_guarantees(stream, existing)
         setup = move.setup(ConsumerChoice(mark.consumer, "adopt", []), stream, DurablePosition(mark.stream_seq), 0)
-        plan = await setup.plan(move.jetstream, consumers)
+        plan = await setup.plan(move.jetstream, {mark.consumer: existing})
         plan.given_up = _losses_after(move, mark.accepted_to) + len(removed) if request.accept_loss else 0
         if not move.is_dry_run and updated != mark:
             await move.mark(updated)
     else:
-        plan = await _recreate(move, mark, updated, consumers)
+        plan = await _recreate(move, mark, updated, [mark.consumer] if existing else [])
     plan.was_moved = True
     return plan
 
@@ -61,7 +60,7 @@ def _check_settings(move: DurableMove, mark: MoveMark, consumer: Info, stream: I
         )
 
 
-async def _recreate(move: DurableMove, mark: MoveMark, updated: MoveMark, consumers: Consumers) -> ConsumerPlan:
+async def _recreate(move: DurableMove, mark: MoveMark, updated: MoveMark, leftovers: list[str]) -> ConsumerPlan:
     counterpart = move.counterpart
     last = await move.align()  # a mirror first writes again what JetStream has lost
     before = await move.suitable_stream()
@@ -83,9 +82,8 @@ async def _recreate(move: DurableMove, mark: MoveMark, updated: MoveMark, consum
         missing = _check_surplus(move, mark)
 
     position = wanted.starting_at(state_of(before).removed_to + 1)
-    leftovers = [mark.consumer] if mark.consumer in consumers else []
     setup = move.setup(ConsumerChoice(mark.consumer, "create", leftovers), before, position, mark.offset)
-    plan = await setup.plan(move.jetstream, consumers)
+    plan = await setup.plan(move.jetstream, {})
     plan.recreated = True
     plan.given_up = given_up + missing
     plan.notes.append(
