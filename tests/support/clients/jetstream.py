@@ -131,10 +131,14 @@ def jetstream_in(directory: Path, more: str = "") -> NatsProcess:
 
 
 def payloads(jetstream: Application, stream: str) -> str:
+    """Return a stream's payloads with spaces between them. The server may purge its oldest messages meanwhile."""
     state = jetstream.api(f"STREAM.INFO.{stream}")["state"]
-    sequences = range(state["first_seq"], state["last_seq"] + 1)
-    found = (jetstream.api(f"STREAM.MSG.GET.{stream}", seq=seq)["message"]["data"] for seq in sequences)
-    return b" ".join(map(b64decode, found)).decode()
+    found, seq = [], state["first_seq"] - 1
+    while seq < state["last_seq"]:
+        message = jetstream.api(f"STREAM.MSG.GET.{stream}", seq=seq + 1, next_by_subj=">")["message"]
+        found.append(b64decode(message["data"]))
+        seq = message["seq"]
+    return b" ".join(found).decode()
 
 
 def trouble(app: Application, channel: str, text: str) -> None:
