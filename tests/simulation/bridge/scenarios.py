@@ -1,9 +1,13 @@
 """Scripted scenarios for the JetStream bridge. Each ends by checking the status, which by default must be clean."""
 
 from collections.abc import Callable
+from copy import copy
 from typing import Any
+from unittest.mock import patch
 
 from server.config.jetstream import JetStreamOptions
+from server.extensions.jetstream.client.reading import HEARTBEAT_MAX_S, PULL_EXPIRY_NS
+from server.extensions.jetstream.sources import source
 from server.protocol import stan_pb2 as pb
 from server.protocol.subjects import Subjects
 from tests.simulation.client import SUBJECTS
@@ -345,3 +349,20 @@ def outage_while_a_source_attaches(world: World) -> None:
     world.wait(0.1)
     assert not world.status().lag
     model.receive = receive
+
+
+@scenario()
+def lost_tail_is_refilled_between_slow_heartbeats(world: World) -> None:
+    """The consumer outlives the stream's end, so it delivers only what follows the reused sequences."""
+    with patch.object(source, "quiet_heartbeat_s", return_value=HEARTBEAT_MAX_S):
+        world.create_stream()
+        world.reverse()
+        world.publish(3)
+        world.wait(2 * PULL_EXPIRY_NS / 10**9 + source.CHECK_IDLE_S + 1)
+
+        stream = world.checker.stream
+        survivors = {name: copy(consumer) for name, consumer in stream.consumers.items()}
+        world.site.model.crash(2)
+        stream.consumers = survivors
+        world.publish(4)
+        world.catch_up()

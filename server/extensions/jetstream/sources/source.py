@@ -65,7 +65,10 @@ from store.machine.state import Channel
 logger = logging.getLogger(__name__)
 
 CHECK_IDLE_S: Final = 5
-"""Seconds of idle heartbeats after which a source compares its position with the stream again."""
+"""Seconds without a message after which a source compares its position with the stream, before it copies any more.
+
+A consumer that outlives the stream's end would otherwise skip the messages that reuse those sequences.
+"""
 
 SERVED_POLL_S: Final = 0.25
 """Interval at which a source checks whether its channel has moved to this cluster group, in seconds."""
@@ -118,8 +121,6 @@ class Source(Runner):
         self.seen: StreamState | None = None
         """The stream's state at the last check."""
         self._consumer: ConsumerReader | None = None
-        self._idle_s = 0
-        """The seconds that the consumer's heartbeats have covered since its last message or the last check."""
         self._was_behind = False
         """Whether the consumer's last delivery was a heartbeat, although the stream had further messages."""
         self._recreations: Recreations | None = None
@@ -425,8 +426,10 @@ class Source(Runner):
         consumer = self._consumer
         assert consumer is not None
         consumer.deliveries.quiet_heartbeat_s = heartbeat_s
-        self._idle_s = 0
-        while self._idle_s < CHECK_IDLE_S and self.is_served:
+        now = asyncio.get_running_loop().time
+        check_at = now() + CHECK_IDLE_S
+        while now() < check_at and self.is_served:
+            position = self.position
             if self._changeover.owes_messages:
                 if await self._changeover.exchange(consumer):
                     self._handle(BridgeEvent.PROGRESS)
@@ -435,8 +438,11 @@ class Source(Runner):
                 self.position = await self._changeover.finish_crossing(self.position)
                 if not consumer.pending:
                     self._handle(BridgeEvent.PROGRESS)
-                if await self.copy_batch(consumer):
+                is_ready = await consumer.wait(may_block=not self._is_check_due)
+                if is_ready and now() < check_at and await self.copy_batch(consumer):
                     self._handle(BridgeEvent.PROGRESS)
+            if self.position != position:
+                check_at = now() + CHECK_IDLE_S
             if self._is_check_due:
                 break
         return BridgeEvent.CHECK_DUE
@@ -455,7 +461,6 @@ class Source(Runner):
         is_behind = not messages and seen.last > position.passed
         if is_behind and self._was_behind:  # the first heartbeat may have been sent before they were stored
             raise ConsumerLostError("the consumer does not deliver the stream's last messages")
-        self._idle_s = 0 if messages else self._idle_s + consumer.deliveries.heartbeat_s
         self._was_behind = is_behind
 
         if fitting is not None:
