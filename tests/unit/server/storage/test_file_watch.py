@@ -5,7 +5,7 @@ import os
 import shutil
 import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from itertools import compress, product
 from pathlib import Path
 from unittest.mock import Mock
@@ -125,6 +125,34 @@ async def test_shutdown_does_not_wait_for_a_check_that_never_ends(tmp_path, monk
     async with opened(tmp_path) as data:
         data.writer.close()
         await FileWatch(data, Mock(), Mock()).finish()
+
+
+@pytest.mark.spec("O922")
+@pytest.mark.asyncio
+async def test_check_of_a_shutdown_rewrites_everything_although_a_periodic_check_overlaps_it(tmp_path, monkeypatch):
+    async with opened(tmp_path) as data:
+        watch = FileWatch(data, Mock(), Mock())
+        await watch.check()
+        deleted = [next(tmp_path.rglob(name)) for name in ("*.dat", "identity.json")]
+        for file in deleted:
+            file.unlink()
+
+        fence, both_have_written = data.store.directory.fence, threading.Barrier(2, timeout=0.5)
+        rename = fence.rename
+
+        def rename_together(source, target):
+            with suppress(threading.BrokenBarrierError):
+                both_have_written.wait()
+            both_have_written.abort()
+            rename(source, target)
+
+        async def check():
+            await watch.check()
+            assert all(file.exists() for file in deleted), watch.damage
+            assert not watch.damage
+
+        monkeypatch.setattr(fence, "rename", rename_together)
+        await asyncio.gather(check(), check())
 
 
 @pytest.mark.spec("O979")
