@@ -19,6 +19,10 @@ from typing import Final, NamedTuple, Self
 from server.extensions.jetstream.client.api import JetStream, JetStreamError
 from server.nats.link import new_inbox
 from server.nats.reader import Received, header_value, status_of
+from server.protocol.tokens import new_token
+
+READER_PREFIX: Final = "stan-reader-"
+"""Begins the names of these consumers. If a consumer's server is down, JetStream reports nothing but its name."""
 
 PULL_MAX: Final = 1024
 
@@ -272,6 +276,7 @@ async def open_consumer(
     at a time, without its payload.
     """
     config = {
+        "name": READER_PREFIX + new_token(),
         "deliver_policy": "by_start_sequence",
         "opt_start_seq": max(first, 1),
         "ack_policy": "none",

@@ -24,7 +24,7 @@ from server.extensions.jetstream.client.api import (
     if_found,
     stream_info,
 )
-from server.extensions.jetstream.client.reading import numbers_of, sequence_of
+from server.extensions.jetstream.client.reading import READER_PREFIX, numbers_of, sequence_of
 from server.extensions.jetstream.client.streams import Info, nats_version
 from server.extensions.jetstream.consumers.descriptions import PAUSED_UNTIL, STATE, Config, Consumers, metadata_of
 from server.nats.link import new_inbox
@@ -59,20 +59,23 @@ _DISTURBED: Final = (
 async def list_consumers(jetstream: JetStream, stream: str, *, required: Container[str] | None = None) -> Consumers:
     """Return all consumers of `stream`, by name. Raises JetStreamError.
 
-    If `required` is given, a consumer whose server is down is omitted, unless it has one of those names.
+    A consumer whose server is down is omitted if it is one of this server's readers, or not in a given `required`.
     """
     consumers: Consumers = {}
     offset = 0
     while True:
         page = await jetstream.request(f"CONSUMER.LIST.{stream}", offset=offset)
         for name in page.get("missing", ()):  # its server is down, or it has just been deleted
-            if required is not None and name not in required:
+            if name.startswith(READER_PREFIX) or (required is not None and name not in required):
                 continue
             try:
                 consumers[name] = await jetstream.request(f"CONSUMER.INFO.{stream}.{name}")
             except JetStreamError as error:
                 if error.code != CONSUMER_NOT_FOUND:
-                    raise JetStreamError(f"cannot read consumer {quote(name)}: {error}", error.code) from error
+                    advice = "If its NATS server is down, start that, or delete the consumer if it is unused"
+                    raise JetStreamError(
+                        f"cannot read consumer {quote(name)}: {error}. {advice}", error.code
+                    ) from error
         consumers |= {info["name"]: info for info in page["consumers"] or ()}
         offset += page["limit"]
         if offset >= page["total"]:
@@ -86,7 +89,7 @@ async def list_other_consumers(jetstream: JetStream, stream: str, known: set[str
         offset, total = 0, 1
         while offset < total:
             page = await jetstream.request(f"CONSUMER.NAMES.{stream}", offset=offset)
-            names.update(page["consumers"] or ())
+            names.update(name for name in page["consumers"] or () if not name.startswith(READER_PREFIX))
             offset, total = offset + page["limit"], page["total"]
         if len(others := names - known) <= SINGLE_READS_MAX:
             return {name: info for name in sorted(others) if (info := await read_consumer(jetstream, stream, name))}
