@@ -116,6 +116,7 @@ async def test_acked_messages_survive_a_full_volume(tmp_path: Path, channel: str
 
 @pytest.mark.spec("O532", "B124", "R8")
 @pytest.mark.asyncio
+@pytest.mark.full
 async def test_store_limited_by_ulimit_refuses_publishes_but_keeps_serving(tmp_path: Path, channel: str) -> None:
     limit_mib = 1500  # the manual's minimum, below which the process itself can run out of address space
     limited = ("prlimit", f"--as={limit_mib * MIB}", *SERVER)

@@ -43,6 +43,7 @@ def test_node_whose_committed_log_diverged_is_reported_and_rejoins_once_wiped(tm
 
 
 @pytest.mark.spec("O656")
+@pytest.mark.full
 def test_cluster_can_be_restored_from_a_backup_of_the_diverged_node(tmp_path: Path) -> None:
     with monitored() as nodes:
         fork(nodes, tmp_path)

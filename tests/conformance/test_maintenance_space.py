@@ -53,6 +53,7 @@ def list_into(file: Path, url: str) -> str:
 
 @pytest.mark.spec("O618", "O619")
 @pytest.mark.parametrize(("age", "text"), [("0", "the backlog needs 29 MiB"), ("1h", "the next step of the mirror")])
+@pytest.mark.full
 async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: Path, age: str, text: str) -> None:
     with volume(tmp_path / "disk", 160) as disk, ServerProcess(directory=disk / "data") as server:
         await publish(server, 30)

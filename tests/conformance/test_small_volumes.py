@@ -101,6 +101,7 @@ async def change(server: ServerProcess, verb: str) -> None:
 
 
 @pytest.mark.spec("O977")
+@pytest.mark.full
 async def test_large_messages_get_the_space_of_removed_small_ones(tmp_path: Path) -> None:
     """A third of the store becomes free, which is too little for a compaction."""
     with volume(tmp_path / "disk", 256) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
@@ -401,6 +402,7 @@ async def test_follower_with_a_full_disk_keeps_running_when_the_quorum_needs_it(
 
 
 @pytest.mark.spec("O616", "O617")
+@pytest.mark.full
 async def test_copy_that_does_not_fit_on_one_follower_is_refused() -> None:
     with cluster({"a": 256, "b": 256, "c": 64}) as nodes:
         async with await RawClient.connect(nodes.url, "me", cluster_id=CLUSTER_ID) as client:

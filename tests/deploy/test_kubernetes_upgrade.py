@@ -125,6 +125,7 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
         yield plane
 
 
+@pytest.mark.full
 def test_rolling_update_of_kubernetes_stops_a_ready_pod_while_another_is_not_ready(plane: ControlPlane) -> None:
     """This is why the script exists. It is obsolete once no supported version of Kubernetes behaves like this."""
     pods = Installation(plane, "plain")
@@ -159,8 +160,10 @@ def test_upgrade_replaces_a_broken_pod_first_and_pauses_whenever_a_pod_is_not_re
 @pytest.mark.spec("O957")
 @pytest.mark.parametrize(
     ("role", "options"),
-    [("Leader", "-clustered -cluster_bootstrap -cluster_log_path {}/log"), ("FT_ACTIVE", "-ft_group orders")],
-    ids=["cluster", "ft"],
+    [
+        pytest.param("Leader", "-clustered -cluster_bootstrap -cluster_log_path {}/log", id="cluster"),
+        pytest.param("FT_ACTIVE", "-ft_group orders", id="ft", marks=pytest.mark.full),
+    ],
 )
 def test_upgrade_replaces_the_serving_pod_last(
     plane: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str, options: str
@@ -181,6 +184,7 @@ def test_upgrade_replaces_the_serving_pod_last(
 
 
 @pytest.mark.spec("O958")
+@pytest.mark.full
 def test_patched_strategy_is_respected_and_survives_a_failed_command_and_an_interruption(plane: ControlPlane) -> None:
     pods = Installation(plane, "patched")
     plane.request(pods.statefulset, {"spec": {"updateStrategy": rolling_update(2)}})
@@ -203,6 +207,7 @@ def test_patched_strategy_is_respected_and_survives_a_failed_command_and_an_inte
 
 @pytest.mark.spec("O958")
 @pytest.mark.parametrize("server_side", ["true", "false"])
+@pytest.mark.full
 def test_upgrade_keeps_the_strategy_that_the_values_set(plane: ControlPlane, server_side: str) -> None:
     """Helm 4 applies on the server, where fields have owners. Helm 3 merges on the client."""
     pods = Installation(plane, f"values-{server_side}", f"{HELM_INSTALL} --server-side={server_side}")
@@ -217,6 +222,7 @@ def test_upgrade_keeps_the_strategy_that_the_values_set(plane: ControlPlane, ser
 
 @pytest.mark.spec("O958")
 @pytest.mark.parametrize("server_side", ["true", "false"])
+@pytest.mark.full
 def test_upgrade_keeps_the_strategy_that_the_documented_overlay_sets(
     plane: ControlPlane, tmp_path: Path, server_side: str
 ) -> None:
@@ -231,6 +237,7 @@ def test_upgrade_keeps_the_strategy_that_the_documented_overlay_sets(
 
 
 @pytest.mark.spec("O956", "O958")
+@pytest.mark.full
 def test_documented_commands_switch_to_on_delete_and_replace_the_pods(plane: ControlPlane) -> None:
     """The script finishes what was begun by hand, and does not change the StatefulSet."""
     _, patch, list_revisions, _, replace = examples("Argo CD and Flux", "gitops")
@@ -292,6 +299,7 @@ def test_wrong_arguments_apply_nothing(plane: ControlPlane, arguments: str, stat
     assert "applied" not in output
 
 
+@pytest.mark.full
 def test_documented_commands_enlarge_the_volumes_without_restarting_a_pod(plane: ControlPlane) -> None:
     enlarge, recreate, *_ = examples("Enlarge the volumes", "larger")
     storage_class = {

@@ -120,6 +120,7 @@ def test_advised_commands_need_no_options_in_a_pod_with_tls_and_a_password(tmp_p
 
 
 @pytest.mark.spec("O1117")
+@pytest.mark.full
 def test_rolling_updates_add_and_remove_a_route_password(tmp_path: Path) -> None:
     """A restarted pod becomes ready only if it has a route to the pods with the previous configuration."""
     plain = {"stan": {"replicas": 3}}

@@ -34,8 +34,15 @@ HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
 RELEASES = [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), NEWEST]
 
-each_release = pytest.mark.parametrize("release", RELEASES)
-since_second_release = pytest.mark.parametrize("release", RELEASES[1:])
+LANDMARKS = ("5f9db2a", "1a748bf", "41da12d", "37aae69", "6463e47")
+"""The older releases of which the routine run tests all data. Of the others, it opens only a single node's."""
+SAMPLED = [
+    *(pytest.param(one, marks=pytest.mark.slow if one in LANDMARKS else pytest.mark.full) for one in OLDER),
+    NEWEST,
+]
+
+each_release = pytest.mark.parametrize("release", SAMPLED)
+since_second_release = pytest.mark.parametrize("release", SAMPLED[1:])
 
 DEADLINE_S = 60.0
 
@@ -104,7 +111,7 @@ async def check_served(url: str) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("name", ["file", "encrypted"])
-@each_release
+@pytest.mark.parametrize("release", RELEASES)
 async def test_data_directory_of_a_single_node_opens(
     release: str, name: str, options: Sequence[str], tmp_path: Path
 ) -> None:

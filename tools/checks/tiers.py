@@ -92,8 +92,8 @@ ONLY_IN_FULL_RUN: Final = frozenset(
 )
 """The steps that the routine run omits."""
 
-ROUTINE_CONTAINERS: Final = "minimal or helm_release_scaled"
-"""Selects the tests of the minimal image, and one scenario on Kubernetes."""
+ROUTINE_CONTAINERS: Final = "minimal"
+"""Selects the tests of the minimal image."""
 
 
 def ignoring(*paths: str) -> list[str]:
@@ -152,13 +152,13 @@ def full_steps() -> list[Step]:
         Step("macos", (*PYTHON, "mypy", *for_platform("darwin")), slots=0),
         Step("docs", nox_session("docs"), slots=0),
         Step("sanitizers", nox_session("sanitizers"), slots=0),
-        Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
-        Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
         Step("upgrades", (*PYTEST, "tests/upgrades")),
         Step("python-client", (*PYTEST, "tests/python_client")),
+        Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
+        Step("environment", (*PYTEST, *campaign, *IN_ENVIRONMENT), environment, slots=2),
+        Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
         Step("deploy", nox_session("deploy"), slots=2, is_optional=True),
         Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
-        Step("environment", (*PYTEST, *campaign, *IN_ENVIRONMENT), environment, slots=2),
         Step("versions", nox_session("versions"), slots=2),
     ]
 

@@ -82,6 +82,7 @@ def test_backup_and_restore_record_the_time_of_the_backup(tmp_path):
 @pytest.mark.spec("O1455-O1457")
 @pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed")
 @pytest.mark.asyncio
+@pytest.mark.full
 async def test_console_and_status_show_the_newest_backup_of_the_cluster(tmp_path):
     with ThreeNodes(is_patient=True, monitoring=True) as cluster:
         leader, (backed_up, other) = cluster.wait_leader(), cluster.followers()

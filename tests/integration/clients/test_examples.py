@@ -180,6 +180,7 @@ def test_examples_lose_no_job_in_a_leader_kill_a_restart_of_all_nodes_or_a_lost_
 
 
 @pytest.mark.parametrize("languages", ["go-node-python" if has_stan_go() else "node-python"])
+@pytest.mark.full
 def test_examples_start_and_continue_while_a_machine_drops_all_packets(languages: str) -> None:
     """Two addresses of one server stand for two machines. With the libraries' defaults, each step takes minutes."""
     capabilities.require(capabilities.Capability.NAMESPACES, capabilities.Capability.FIREWALL)

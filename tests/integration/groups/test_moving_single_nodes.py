@@ -79,6 +79,7 @@ async def test_move_is_refused_until_the_recipient_has_room(tmp_path: Path) -> N
 
 @pytest.mark.spec("O1012")
 @pytest.mark.asyncio
+@pytest.mark.full
 async def test_channel_moves_to_a_smaller_volume_of_a_recipient_that_compresses(tmp_path: Path) -> None:
     with ExitStack() as running:
         running.enter_context(volume(tmp_path / "two", 32))

@@ -297,6 +297,7 @@ async def test_cluster_groups_with_one_cluster_id_are_distinguished(chromium: Br
         assert await page.run("document.title") == "orders eu"
 
 
+@pytest.mark.full
 async def test_console_can_search_sort_and_page_ten_thousand_channels(chromium: Browser) -> None:
     """The channel table has 25 rows per page.
 

@@ -69,6 +69,7 @@ async def paste(page, section, name):
 
 
 @pytest.mark.spec("O855", "O870")
+@pytest.mark.full
 async def test_commands_from_a_followers_https_console_reach_its_cluster(cluster):
     """Another server on the machine has the same cluster ID, so the commands must name more than that."""
     follower, _ = cluster.followers()

@@ -48,6 +48,7 @@ async def shows_leaders_statistics(page: Page, consumers: int) -> None:
 
 
 @pytest.mark.spec("O360", "O361", "O1130", "O1693")
+@pytest.mark.full
 async def test_followers_console_shows_the_statistics_of_each_leader_in_turn(cluster: ThreeNodes) -> None:
     leader = cluster.wait_leader()
     async with Browser() as chromium:

@@ -84,6 +84,7 @@ async def proxy(origin: str, failing: set[str]) -> AsyncIterator[str]:
 
 
 @pytest.mark.spec("O1450", "O1451", "O1453")
+@pytest.mark.full
 async def test_data_is_marked_as_old_while_a_proxy_fails_its_requests(chromium: Browser) -> None:
     failing: set[str] = set()
     with ServerProcess(store="MEMORY", monitoring=True) as server:

@@ -51,6 +51,7 @@ async def reload(page: Page) -> None:
 
 
 @pytest.mark.spec("O1460", "O1463")
+@pytest.mark.full
 async def test_filter_order_page_and_focus_survive_back_forward_and_a_reload(chromium: Browser) -> None:
     machine = busy()
     machine.apply(*(CreateChannel(number, f"c.{number:04}", OVERHEAD) for number in range(5, 3000)))
@@ -103,6 +104,7 @@ async def test_filter_order_page_and_focus_survive_back_forward_and_a_reload(chr
 
 
 @pytest.mark.spec("O1461", "O1462")
+@pytest.mark.full
 async def test_odd_old_and_mistyped_urls_work_behind_a_proxy(chromium: Browser) -> None:
     machine = busy()
     machine.apply(CreateChannel(5, ODD, OVERHEAD))

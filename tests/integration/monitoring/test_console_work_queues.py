@@ -76,6 +76,7 @@ async def test_console_names_the_durable_that_keeps_a_channel_full_and_a_command
 
 
 @pytest.mark.spec("O356")
+@pytest.mark.full
 async def test_console_charts_a_draining_backlog_and_links_the_running_nodes(cluster: ThreeNodes) -> None:
     leader = cluster.wait_leader()
     follower, other = cluster.followers()

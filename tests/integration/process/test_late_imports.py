@@ -114,6 +114,7 @@ def test_error_is_logged_with_its_traceback_without_a_free_descriptor() -> None:
 
 
 @pytest.mark.spec("O1541")
+@pytest.mark.full
 def test_failover_of_a_cluster_imports_nothing() -> None:
     cluster = ThreeNodes(options=("-encrypt", "-encryption_key", "key", "-file_compress"))
     for node in cluster.nodes.values():

@@ -95,6 +95,7 @@ async def test_clients_that_stop_reading_neither_exhaust_the_memory_nor_delay_th
 
 @pytest.mark.spec("B486")
 @pytest.mark.parametrize("host", [128 * MIB], indirect=True)
+@pytest.mark.full
 async def test_clients_that_stop_reading_do_not_exhaust_the_memory_of_a_follower(host, tmp_path):
     """Only the follower has a limit."""
     leader_route, follower_route = (f"nats://{HOST}:{free_port()}" for _ in range(2))

@@ -113,6 +113,7 @@ def test_command_of_the_manual_builds_wheels_in_a_new_environment(tmp_path: Path
 
 
 @pytest.mark.spec("O888")
+@pytest.mark.full
 def test_server_and_client_work_if_the_client_is_installed_last(environment: Environment) -> None:
     """The NATS libraries of the server and the Python client both install a package named `nats`.
 
@@ -145,6 +146,7 @@ def test_client_prints_a_repair_command_if_the_server_is_installed_last(environm
 
 
 @pytest.mark.spec("O887")
+@pytest.mark.full
 def test_pythonpath_of_the_caller_cannot_shadow_any_module_of_the_server(
     environment: Environment, tmp_path: Path
 ) -> None:

@@ -288,6 +288,7 @@ def test_invalid_signal_argument_is_an_error_and_signals_nothing(server: ServerP
 
 
 @pytest.mark.spec("O231", "O232")
+@pytest.mark.full
 def test_signal_option_without_a_pid_needs_exactly_one_running_server(tmp_path: Path) -> None:
     """`--signal` reports an error if no server or several are running, and ignores helper processes.
 

@@ -136,6 +136,7 @@ async def lead(nodes: ThreeNodes, client: RawClient, node_id: str) -> None:
 
 @pytest.mark.spec("O422", "O569", "O579")
 @pytest.mark.asyncio
+@pytest.mark.full
 async def test_encrypted_sql_and_file_nodes_restore_each_others_snapshots() -> None:
     """Each node has its own encryption key.
 

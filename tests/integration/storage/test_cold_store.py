@@ -75,6 +75,7 @@ async def test_a_purge_reads_a_small_part_of_what_it_removes(host, is_encrypted)
 
 
 @pytest.mark.parametrize("is_encrypted", [False, *full([True])], ids=["plain", "encrypted"])
+@pytest.mark.full
 async def test_publishing_at_the_limits_reads_a_small_part_of_what_it_removes(host, is_encrypted):
     contents, removed = Contents(channels=10, count=800, is_encrypted=is_encrypted), 500
     fill(host.directory / "data", contents)
@@ -89,6 +90,7 @@ async def test_publishing_at_the_limits_reads_a_small_part_of_what_it_removes(ho
     assert read / (contents.channels * removed * len(PAYLOAD)) < READ_SHARE
 
 
+@pytest.mark.full
 async def test_limits_and_compaction_read_the_small_blocks_of_many_channels_together(host):
     contents, kept = Contents(channels=32, count=400, has_small_blocks=True), 150
     fill(host.directory / "data", contents)

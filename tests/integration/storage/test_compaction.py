@@ -39,6 +39,7 @@ async def read_all(client, channel: str, count: int) -> list[bytes]:
 
 @pytest.mark.spec("O540")
 @pytest.mark.asyncio
+@pytest.mark.full
 async def test_every_node_of_an_encrypted_cluster_compacts() -> None:
     """After a large channel is deleted, each store file shrinks, stays encrypted and loses no other message."""
     with ThreeNodes(options=("-allow_data_requests", "-encryption_key", "secret")) as nodes:

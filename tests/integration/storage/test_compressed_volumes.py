@@ -121,6 +121,7 @@ async def test_store_is_compressed_gets_another_key_and_is_decompressed(tmp_path
 
 @pytest.mark.spec("O1010")
 @pytest.mark.parametrize(("flag", "options"), [("--compress", ()), ("--decompress", COMPRESS)])
+@pytest.mark.full
 async def test_killed_compact_loses_nothing(tmp_path: Path, flag: str, options: tuple[str, ...]) -> None:
     """The command is killed during the copy, before the copy replaces the store, and just after that."""
     payloads = await stored(tmp_path, 2, options)
@@ -133,6 +134,7 @@ async def test_killed_compact_loses_nothing(tmp_path: Path, flag: str, options: 
 
 
 @pytest.mark.spec("O1010")
+@pytest.mark.full
 async def test_compact_and_export_need_room_for_their_results(tmp_path: Path) -> None:
     with volume(tmp_path / "disk", 160) as disk:
         data = disk / "data"
@@ -178,6 +180,7 @@ async def test_payloads_stop_compressing_on_a_nearly_full_volume(tmp_path: Path,
 
 
 @pytest.mark.spec("O1012")
+@pytest.mark.full
 async def test_copy_fits_because_it_is_compressed(tmp_path: Path) -> None:
     data_mib, size_mib = sized(routine=(60, 90), full=(120, 170))
     with volume(tmp_path / "disk", 400) as disk:
@@ -195,6 +198,7 @@ async def test_copy_fits_because_it_is_compressed(tmp_path: Path) -> None:
 
 
 @pytest.mark.spec("O1012")
+@pytest.mark.full
 async def test_compressing_node_catches_up_and_is_rebuilt_on_a_volume_smaller_than_the_leaders_store(
     tmp_path: Path,
 ) -> None:
@@ -234,6 +238,7 @@ async def test_compressing_node_catches_up_and_is_rebuilt_on_a_volume_smaller_th
 
 @pytest.mark.spec("O1011")
 @pytest.mark.parametrize("is_ahead", [False, *full([True])])
+@pytest.mark.full
 async def test_volume_that_is_60_percent_full_of_json_is_taken_over(tmp_path: Path, is_ahead: bool) -> None:
     with volume(tmp_path / "disk", 200) as disk:
         payloads = orders(120)

@@ -67,6 +67,7 @@ async def test_rewritten_directory_has_no_deleted_payload(tmp_path: Path, comman
 
 
 @pytest.mark.asyncio
+@pytest.mark.full
 async def test_cluster_is_rewritten_one_node_at_a_time() -> None:
     nodes = ThreeNodes(is_patient=True)
     for node in nodes.nodes.values():

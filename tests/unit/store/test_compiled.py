@@ -84,6 +84,7 @@ def checkout(built: Path, tmp_path: Path) -> Path:
 
 
 @pytest.mark.spec("O1410")
+@pytest.mark.full
 def test_edited_module_runs_interpreted_until_it_is_compiled_again(checkout: Path) -> None:
     """Two builds that start together share one compilation."""
     assert divide(checkout, 2) == "ExtensionFileLoader 5"
@@ -98,6 +99,7 @@ def test_edited_module_runs_interpreted_until_it_is_compiled_again(checkout: Pat
 
 
 @pytest.mark.spec("O1410")
+@pytest.mark.full
 def test_module_that_is_no_longer_compiled_does_not_hide_its_source(checkout: Path) -> None:
     (checkout / "store/loop/first.pxd").unlink()
     edit(checkout)

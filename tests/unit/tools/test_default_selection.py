@@ -30,6 +30,7 @@ FILES = {
         (["-k", "chart"], "1", {"chart"}),
     ],
 )
+@pytest.mark.full
 def test_slow_tests_are_left_out_only_without_a_selection(
     tmp_path: Path, arguments: list[str], effort: str, expected: set[str]
 ) -> None:
