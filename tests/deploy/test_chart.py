@@ -64,7 +64,7 @@ def test_configuration_rendered_by_the_chart_passes_the_server_configuration_che
     *_, last = prepare(render(values), tmp_path / "pods", hosts={}, secrets=secrets)
     status, text = check_configuration(last)
     assert (status, text.endswith(VALID)) == (0, True), text
-    expected = ("no effect", 'write_deadline "5s" is raised to "10s"')
+    expected = ("no effect", 'write_deadline "5s" is raised to "10s"', "authenticates with PAM or IAM")
     assert [line for line in text.splitlines()[:-1] if not any(one in line for one in expected)] == []
 
 

@@ -138,7 +138,7 @@ def test_upgrade_replaces_a_broken_pod_first_and_pauses_whenever_a_pod_is_not_re
     pods = Installation(plane, "broken")
     pods.set_ready("stan-0", is_ready=False)
     with pods.upgrading(f"{HELM_UPGRADE} --set image.tag=new") as script:
-        script.wait_for_log("2 of 3 pods")
+        script.wait_for_log("2 of 3 pods", timeout_s=SCRIPT_DEADLINE_S)  # this includes the whole Helm upgrade
         pods.wait_replaced("stan-0")
         pods.set_ready("stan-0")
         pods.wait_replaced("stan-0", "stan-2")
