@@ -144,6 +144,11 @@ def test_channel_may_move_away_while_its_stream_is_visited() -> None:
     assert run.main(["--bridge", "--seeds", "267:268"]) == 0
 
 
+@pytest.mark.slow
+def test_queue_that_never_refuses_keeps_unfinished_jobs_during_a_crossing() -> None:
+    assert run.main(["--bridge", "--seeds", "370:371"]) == 0
+
+
 @pytest.mark.spec("O656")
 @pytest.mark.parametrize("seeds", ["0:1", pytest.param(sized(routine="1:5", full="1:16"), marks=pytest.mark.slow)])
 def test_divergence_after_reverted_disks_is_always_detected(seeds: str) -> None:

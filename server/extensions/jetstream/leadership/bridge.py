@@ -106,7 +106,8 @@ class Bridge(Extension, FormerMirrors):
         if self.runners.stream_of(channel) != mark.stream:
             return 0
         finished_to = self.visits.progress(channel, mark).finished_to
-        if (crossing := open_crossing(channel, mark.stream)) and self.runners.source(channel.name):
+        may_refuse_source = self.port.limits_of(channel.name).refuse_when_full and self.runners.source(channel.name)
+        if may_refuse_source and (crossing := open_crossing(channel, mark.stream)):
             return max(finished_to, copied_in_crossing(channel, mark, binding_of(channel) or Binding(), crossing))
         return finished_to
 
