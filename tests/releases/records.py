@@ -30,6 +30,7 @@ from server.extensions.jetstream.consumers import naming
 from server.extensions.jetstream.copying import frames
 from server.extensions.jetstream.records import position, states
 from server.extensions.jetstream.records.status import Losses
+from server.extensions.jetstream.retention import job_release
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.storage.backup import file as backup
@@ -49,7 +50,7 @@ from store.encryption.keyring import Keyring, open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries import block, entry, message
 from store.entries.holders import Holders
-from store.entries.operations import Append, LeaderLimits, Limits
+from store.entries.operations import Append, LeaderLimits, Limits, MoveMark
 from store.entries.ranges import Ranges
 from store.entries.tallies import Delays, Tallies, TallyPages
 from store.files.directory import RUN_TOKEN_SUFFIX
@@ -147,6 +148,7 @@ SETTINGS = EffectiveLimits(
     max_subs=0, max_msgs=1, max_bytes=2, max_age_ns=3, max_inactivity_ns=4, min_age_ns=5, max_deliveries=6,
     remove_acked=True, single_active=True, dead_letters="dead", keep_for=("billing", "grün"),
 )  # fmt: skip
+MOVE = MoveMark("JOBS", "work", stream_seq=3, offset=2, stream_time_ns=99, accepted_to=0, keeps_jobs=True)
 MARK = queue_mark.QueueMark(
     seq=5, sent_to=9, unchecked_to=4, checked_id=3, epoch=2, sent_by_name={queue_mark.digest("billing"): 8},
     unsubscribed=[queue_mark.digest("_INBOX.a"), queue_mark.digest("_INBOX.b")], last_jobs={queue_mark.digest("x"): 6},
@@ -422,6 +424,11 @@ SAMPLES = {
         {"max_bytes": 1024, "retention": "interest"},
         lambda it: {states.FINISHED_KEY: json.dumps(it).encode()},
         states.finished_settings,
+    ),
+    "jetstream.released": Sample(
+        7,
+        lambda it: {job_release.RELEASED_KEY: job_release.encode_released([MOVE], it)},
+        lambda parts: job_release.released_to(parts, [MOVE]),
     ),
     "mirrored message": single(frames.HeaderStamp(7, 99), write_mirrored, frames.stamp_of),
     "consumer metadata": single(

@@ -29,6 +29,7 @@ RECORDED = {
 
 UNRELEASED: dict[str, Parts] = {
     "jetstream.finished": {"jetstream.finished": b'{"max_bytes": 1024, "retention": "interest"}'},
+    "jetstream.released": {"jetstream.released": b"64feb19953d0 7"},
 }
 """The bytes that the page declares for the samples that no release has recorded yet."""
 

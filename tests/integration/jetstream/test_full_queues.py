@@ -112,6 +112,30 @@ def test_jobs_that_somebody_has_purged_stay_in_the_channel_until_their_loss_is_a
     wait_for_release(app, "purged", 3)
 
 
+@pytest.mark.spec("O1620")
+def test_purge_of_finished_jobs_does_not_stop_the_queue_after_a_restart(tmp_path: Path) -> None:
+    def submit(*numbers: int) -> None:
+        for text in map(str, numbers):
+            wait_until(lambda text=text: not app.publish("history", text), "room", timeout_s=TIMEOUT_S)
+
+    with ServerProcess(directory=tmp_path / "data", options=mirroring(tmp_path / "stan.conf")) as server:
+        app = Application(server.url)
+        move(app, "history")
+        submit(1, 2, 3, 4)
+        assert work(app, "history", "d", 4) == ["1", "2", "3", "4"]
+        submit(5, 6, 7, 8)
+        assert work(app, "history", "d", 4) == ["5", "6", "7", "8"]
+        submit(9, 10)
+        app.settled("history", 10)
+        app.api("STREAM.PURGE.history", seq=9)
+
+        server.kill()
+        server.start()
+        submit(11, 12)
+        assert FULL in app.publish("history", "13")
+        assert work(app, "history", "d", 4) == ["9", "10", "11", "12"]
+
+
 @pytest.mark.spec("O1620", "O1625")
 @pytest.mark.parametrize("channel", ["switched", "history"])
 def test_stream_of_a_switched_queue_refuses_jobs_until_the_consumer_has_finished_some(

@@ -3,9 +3,11 @@
 The channel keeps a job until then. It thereby refuses publishes when it is full, and has a copy if the stream fails.
 """
 
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from server.broker.channels import MovedHold
+from server.broker.queue_mark import digest
 from server.extensions.jetstream.client.api import time_ns
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.consumers.checks import first_needed
@@ -13,6 +15,12 @@ from server.extensions.jetstream.copying.stream_view import state_of
 from server.extensions.jetstream.records.alignment import Alignment
 from server.extensions.jetstream.retention.missing_jobs import before_losses
 from store.entries.operations import MoveMark
+
+RELEASED_KEY: Final = "jetstream.released"
+"""A digest of a queue's moved durables, and the channel sequence up to which all of their consumers have finished.
+
+It lets the next leader tell a purge of finished jobs, which the channel may still have, from a loss.
+"""
 
 
 class StreamReading(NamedTuple):
@@ -22,8 +30,11 @@ class StreamReading(NamedTuple):
     consumers: dict[MoveMark, Info | None]
     """The consumer of each moved durable that holds messages. None if it is missing or may skip some."""
     stream: Info
-    restored_to: int = 0
-    """The channel's last message that comes from a backup. This server may have purged those since (O1623)."""
+    excused_to: int = 0
+    """The channel's last message that the stream may lack without a loss.
+
+    Such a message is recorded as finished, or it comes from a backup and this server may have purged it since (O1623).
+    """
 
 
 class JobProgress(NamedTuple):
@@ -62,13 +73,27 @@ def progress_after(before: JobProgress, mark: MoveMark, reading: StreamReading, 
         return unchanged._replace(hold=_waiting_for(consumer))
 
     # This server purges only what the channel no longer has, so somebody else has removed any other job.
-    job = max(oldest, reading.restored_to + 1, mark.accepted_to + 1, mark.in_channel(mark.stream_seq))
+    job = max(oldest, reading.excused_to + 1, mark.accepted_to + 1, mark.in_channel(mark.stream_seq))
     is_removed = job <= passed_to and alignment.in_stream(job, mark) <= state.removed_to
     # With `interest` retention, JetStream itself removes the finished jobs, but all others with a deleted consumer.
     removes_finished = stream["config"]["retention"] != "limits" and before.created in ("", consumer["created"])
     if is_removed and mark.keeps_jobs and not removes_finished:
         return JobProgress(job - 1, MovedHold("removed"), range(job, passed_to + 1), before.created)
     return JobProgress(passed_to, created=consumer["created"])
+
+
+def encode_released(marks: Iterable[MoveMark], finished_to: int) -> bytes:
+    return f"{_digest_of(marks)} {finished_to}".encode()
+
+
+def released_to(values: Mapping[str, bytes], marks: Iterable[MoveMark]) -> int:
+    """Return the sequence in `RELEASED_KEY`, or 0 if that was recorded for other moves than `marks`."""
+    moves, _, finished_to = values.get(RELEASED_KEY, b"").decode().partition(" ")
+    return int(finished_to) if moves == _digest_of(marks) else 0
+
+
+def _digest_of(marks: Iterable[MoveMark]) -> str:
+    return digest(" ".join(sorted(f"{one.consumer} {one.stream_seq} {one.stream_time_ns}" for one in marks)))
 
 
 def _waiting_for(consumer: Info) -> MovedHold:

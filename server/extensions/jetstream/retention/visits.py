@@ -20,10 +20,18 @@ from server.extensions.jetstream.client.api import stream_info
 from server.extensions.jetstream.consumers.watch import MovedConsumers
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.records.alignment import Alignment
-from server.extensions.jetstream.retention.job_release import UNKNOWN, JobProgress, StreamReading, progress_after
+from server.extensions.jetstream.retention.job_release import (
+    RELEASED_KEY,
+    UNKNOWN,
+    JobProgress,
+    StreamReading,
+    encode_released,
+    progress_after,
+    released_to,
+)
 from server.extensions.jetstream.retention.purge_rules import PARTS
 from server.extensions.jetstream.retention.purging import purge_if_due
-from store.entries.operations import MoveMark
+from store.entries.operations import MoveMark, SetExtensionState
 from store.errors import StoreError
 from store.machine.state import Channel
 
@@ -152,11 +160,18 @@ class Visits:
         held_before = visited.held(channel)
         known = {mark: visited.progress.get(mark, UNKNOWN) for mark in marks if limits.is_work_queue}
         visited.progress = {mark: progress_after(one, mark, reading, channel.first_seq) for mark, one in known.items()}
+        self._save(channel, visited.progress)
         held = visited.held(channel)
         is_mirror_behind = PARTS * (channel.last_seq - alignment.last) >= capacity
         if held or is_mirror_behind:
             self.request(channel, is_urgent=held < held_before and 2 * held_before >= capacity)
         return await purge_if_due(self._shared, channel, reading, partial(self.request, channel))
+
+    def _save(self, channel: Channel, progress: dict[MoveMark, JobProgress]) -> None:
+        finished_to = min((one.finished_to for one in progress.values()), default=0)
+        if finished_to > released_to(channel.extension_state, progress) and self._port.admin.is_open(channel):
+            value = encode_released(progress, finished_to)
+            self._port.propose(SetExtensionState(channel.channel_id, RELEASED_KEY, value))
 
     async def _read(self, channel: Channel, alignment: Alignment, marks: list[MoveMark]) -> StreamReading:
         port, moved = self._port, self._moved
@@ -171,7 +186,8 @@ class Visits:
         if consumers and port.state.restored_ns:
             search = partial(port.store.reads.first_message_at_or_after, channel, port.state.restored_ns + 1)
             restored_to = await read_loaded(port.shell, search) - 1
-        return StreamReading(alignment, consumers, stream, restored_to)
+        excused_to = max(restored_to, released_to(channel.extension_state, marks))
+        return StreamReading(alignment, consumers, stream, excused_to)
 
 
 def _turnover(channel: Channel) -> int:

@@ -9,7 +9,15 @@ from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.records.crossing import Crossing
 from server.extensions.jetstream.records.position import SourcePosition
 from server.extensions.jetstream.records.status import Losses
-from server.extensions.jetstream.retention.job_release import UNKNOWN, JobProgress, StreamReading, progress_after
+from server.extensions.jetstream.retention.job_release import (
+    RELEASED_KEY,
+    UNKNOWN,
+    JobProgress,
+    StreamReading,
+    encode_released,
+    progress_after,
+    released_to,
+)
 from store.entries.operations import MoveMark
 
 MARK = MoveMark("S", "d", stream_seq=101, offset=100, stream_time_ns=0, accepted_to=0, keeps_jobs=True)
@@ -64,13 +72,23 @@ def test_job_is_finished_only_if_the_consumer_could_receive_it(before, floor, in
         pytest.param({"consumers": {MARK: None}}, 0, id="missing consumer"),
         pytest.param({"alignment": replace(SOURCED, offset=99)}, 0, id="published by a client"),
         pytest.param({"alignment": replace(MIRRORED, binding=MIRRORED.binding.with_loss(103, 103))}, 2, id="lost"),
-        pytest.param({"stream": stream(105), "restored_to": 4}, 4, id="purged after the backup"),
-        pytest.param({"stream": stream(105), "restored_to": 3}, 3, id="newer than the backup"),
+        pytest.param({"stream": stream(105), "excused_to": 4}, 4, id="purged after the backup"),
+        pytest.param({"stream": stream(105), "excused_to": 3}, 3, id="newer than the backup"),
     ],
 )
 def test_job_that_the_stream_lacks_is_finished_only_if_it_comes_from_a_backup(changes, expected):
     reading = StreamReading(SOURCED, {MARK: consumer(104)}, stream())._replace(**changes)
     assert progress_after(UNKNOWN, MARK, reading, 1).finished_to == expected
+
+
+@pytest.mark.spec("O1620")
+def test_record_of_finished_jobs_applies_only_to_the_same_moves():
+    other = replace(MARK, consumer="e")
+    values = {RELEASED_KEY: encode_released([MARK, other], 7)}
+    assert released_to(values, [other, replace(MARK, dropped=3)]) == 7
+    assert released_to(values, [MARK, other, replace(MARK, consumer="f")]) == 0
+    assert released_to(values, [MARK, replace(other, stream_seq=1)]) == 0
+    assert released_to({}, [MARK]) == 0
 
 
 @pytest.mark.spec("O1623")
