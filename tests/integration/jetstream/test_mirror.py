@@ -265,15 +265,17 @@ async def test_stream_follows_the_limits_of_its_channel_but_reserves_nothing(tmp
 @pytest.mark.spec("O723")
 @pytest.mark.asyncio
 async def test_mirror_reports_insufficient_jetstream_storage_and_resumes_when_it_is_raised(tmp_path: Path) -> None:
-    """The NATS account requires `max_bytes` on every stream, so JetStream reserves the channel's limit."""
+    """The NATS account requires `max_bytes` on every stream, so JetStream reserves room for a full channel."""
     accounts = "accounts { A { jetstream { max_bytes_required: true }, users: [{ user: a, password: a }] } }"
     with jetstream_in(tmp_path, f"{accounts}\nno_auth_user: a") as nats, server_in(tmp_path, nats.url) as server:
         async with scene_of(server, nats) as scene:
-            await scene.publish("small.a", b"m")
+            await scene.publish("small.a", *[b"m"] * 300)
             await scene.publish("large", b"m")
             await scene.status("large", "The stream needs a max_bytes, which JetStream reserves")
             await scene.status("small.a")
-            assert (await scene.config("small-a"))["max_bytes"] == 20000
+            state = (await scene.api("STREAM.INFO.small-a"))["state"]
+            assert state["messages"] == 300
+            assert state["bytes"] > 20000, "the stream counts more than the channel"
         nats.stop()
         nats.configuration = nats.configuration.replace("200MB", "3GB")
         nats.start()

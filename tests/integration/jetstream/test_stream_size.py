@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from server.protocol.data_api import subject
-from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads
 from tests.support.clients.moved_queues import create_durables, run, wait_for_problem, work
 from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, RawClient
 from tests.support.servers.processes import wait_until
@@ -119,3 +119,35 @@ def test_purge_spares_the_backlog_that_publishers_have_written_to_the_stream(tmp
         wait_until(lambda: stored(app) <= 22, "a purge up to the consumer", timeout_s=TIMEOUT_S)
         work(app, "orders", "d", 20)
         wait_until(lambda: stored(app) <= 10, "a purge", timeout_s=TIMEOUT_S)
+
+
+@pytest.mark.spec("O723")
+def test_size_that_jetstream_cannot_reserve_holds_up_neither_other_limits_nor_an_append(tmp_path: Path) -> None:
+    """The account requires `max_bytes`, and the stream is as release 0.16.0 left it."""
+
+    def mirroring(limits: str) -> tuple[str, ...]:
+        streaming = f"store_limits {{ max_bytes: 50MB, {limits} }}"
+        return configure(tmp_path / "stan.conf", [], jetstream='mirror: ["jobs"]', streaming=streaming)
+
+    accounts = "accounts { A { jetstream { max_bytes_required: true }, users: [{ user: a, password: a }] } }"
+    with (
+        jetstream_in(tmp_path, f"{accounts}\nno_auth_user: a") as nats,
+        ServerProcess(nats_url=nats.url, options=mirroring('max_msgs: 10, max_age: "1h"')) as server,
+    ):
+        app = Application(nats.url)
+        assert app.publish("jobs", "mirrored") == ""
+        app.settled("jobs", 1)
+        server.stop()
+        config = app.api("STREAM.INFO.jobs")["config"]
+        del config["metadata"]["stan.max_bytes_required"]
+        app.api("STREAM.UPDATE.jobs", **config)
+
+        mirroring('max_msgs: 0, max_age: "2h"')
+        server.start()
+        server.wait_for_log("cannot set max_bytes of the stream")
+        assert app.api("STREAM.INFO.jobs")["config"]["max_age"] == 2 * config["max_age"]
+
+        app.write("jobs", "early")
+        assert app.publish("jobs", "late") == ""
+        run(app, "move-publishers jobs")
+        wait_until(lambda: payloads(app, "jobs") == "mirrored early late", "the append", timeout_s=TIMEOUT_S)

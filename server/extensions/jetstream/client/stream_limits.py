@@ -50,6 +50,7 @@ INSUFFICIENT_STORAGE: Final = 10047
 INVALID_CONFIGURATION: Final = 10052
 MAX_BYTES_REQUIRED: Final = 10113
 MAX_BYTES_EXCEEDED: Final = 10122
+RESERVATION_REFUSED: Final = (INSUFFICIENT_STORAGE, MAX_BYTES_EXCEEDED)
 
 
 def wanted_limits(config: Info, limits: EffectiveLimits, *, takes_publishes: bool = False) -> Info:
@@ -69,8 +70,8 @@ def wanted_limits(config: Info, limits: EffectiveLimits, *, takes_publishes: boo
 
 
 def _required_bytes(limits: EffectiveLimits) -> int:
-    """Return `max_bytes` for an account that requires it. A work queue's suffices even for the smallest jobs."""
-    count = limits.max_bytes // MESSAGE_MIN_BYTES if limits.is_work_queue else 0
+    """Return `max_bytes` for an account that requires it: enough for a channel full of the smallest messages."""
+    count = limits.max_bytes // MESSAGE_MIN_BYTES
     overhead = OVERHEAD_MAX_BYTES * min(count, limits.max_msgs or count)
     return limits.max_bytes + overhead
 
@@ -150,7 +151,7 @@ async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits
     """Make `changes` to the limits of a stream, and return its description. Raises JetStreamError."""
     # JetStream may be unable to reserve a size, which must not hold up the other changes. But a stream that stops
     # refusing needs its new size at once, because it would evict at the old one.
-    if changes.get("max_bytes", 0) > 0 and changes.get("discard") != "old":
+    if "max_bytes" in changes and changes.get("discard") != "old":
         others = {key: value for key, value in changes.items() if key != "max_bytes"}
         info = await _set_limits(jetstream, info, limits, others)
         changes = {"max_bytes": changes["max_bytes"]}

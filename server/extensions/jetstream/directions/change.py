@@ -13,6 +13,7 @@ from server.errors import RequestError, ServerError
 from server.extensions.jetstream.client import streams
 from server.extensions.jetstream.client.api import JetStreamError, stream_info
 from server.extensions.jetstream.client.reading import ConsumerLostError, ConsumerReader, StreamMessage
+from server.extensions.jetstream.client.stream_limits import RESERVATION_REFUSED
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.jetstream.copying import stream_view
 from server.extensions.jetstream.copying.lost_end import checked
@@ -132,7 +133,13 @@ class DirectionChange:
             # An append that keeps failing must not keep the stream's messages from the channel's subscribers.
             return False
 
-        info = await self._source.keep_limits()
+        try:
+            info = await self._source.keep_limits()
+        except JetStreamError as error:
+            if error.code not in RESERVATION_REFUSED:
+                raise
+            # The source warns of the refusal, and the appender respects the size that the stream has.
+            info = await stream_info(self._shared.jetstream, self._stream)
         self._source.see(info)
         count = append_room(count_limit(info["config"]), self._unread())  # the appender measures the bytes
         assert self._source.position is not None

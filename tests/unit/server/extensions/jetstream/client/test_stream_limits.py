@@ -106,11 +106,11 @@ def test_stream_that_the_operator_made_evict_loses_the_limits_of_a_refusing_queu
 @pytest.mark.parametrize(
     ("limits", "max_bytes", "changes"),
     [
-        (replace(QUEUE, refuse_when_full=False, max_msgs=0), 1000, {}),
+        (replace(QUEUE, refuse_when_full=False, max_msgs=0), 1000, {"max_bytes": 19_600}),
         (QUEUE, 1000, {"max_bytes": 4000}),
         (replace(QUEUE, max_msgs=0), 1000, {"max_bytes": 19_600}),
         (QUEUE, 5000, {}),
     ],
 )
-def test_required_max_bytes_has_room_for_all_jobs(limits: EffectiveLimits, max_bytes: int, changes: Info) -> None:
+def test_required_max_bytes_holds_a_full_channel(limits: EffectiveLimits, max_bytes: int, changes: Info) -> None:
     assert limit_changes(managed({"stan.max_bytes_required": "true"}, max_bytes=max_bytes), limits) == changes
