@@ -74,6 +74,9 @@ PYTHON_LOOP: Final = (
 SIMULATION: Final = tuple(f"tests/simulation/test_{name}.py" for name in ("seeds", "scenarios", "settings"))
 """The longest tests that run entirely in virtual time."""
 
+JOURNEY: Final = "tests/integration/jetstream/test_journey.py"
+"""It runs alone, because its cluster with 60 replicated streams loses its quorum if it has to share two slow cores."""
+
 ON_MYSQL: Final = tuple(f"tests/unit/store/sql/test_{name}.py" for name in ("plans", "survey", "chunked", "purge"))
 """The tests that run again on MySQL, whose query plans differ from MariaDB's. `tools/soak` runs the others there."""
 
@@ -88,12 +91,15 @@ IN_ENVIRONMENT: Final = (
 
 
 ONLY_IN_FULL_RUN: Final = frozenset(
-    {"coverage", "mysql", "original", "windows", "macos", "macos-tests", "machines", "docker", "versions"}
+    {"coverage", "mysql", "original", "windows", "macos", "macos-tests", "machines", "docker", "versions", "journey"}
 )
 """The steps that the routine run omits."""
 
 ROUTINE_CONTAINERS: Final = "minimal"
 """Selects the tests of the minimal image."""
+
+SLOTS: Final = 2 * CORES + 2
+"""The slots that the steps of the second tier share."""
 
 
 def ignoring(*paths: str) -> list[str]:
@@ -136,7 +142,8 @@ def full_steps() -> list[Step]:
     campaign = ("-m", "campaign or not slow", "--maxfail=5", "-o", "faulthandler_timeout=0")
     environment = {"TEST_ENVIRONMENT": os.environ.get("TEST_ENVIRONMENT") or UNFAVOURABLE}
     return [
-        Step("tests", (*PYTEST, *slow, *ignoring(*OWN_STEPS[1:], *SIMULATION)), slots=workers),
+        Step("journey", (*PYTEST, "-o", "faulthandler_timeout=0", JOURNEY), slots=SLOTS),
+        Step("tests", (*PYTEST, *slow, *ignoring(*OWN_STEPS[1:], *SIMULATION, JOURNEY)), slots=workers),
         Step("coverage", (sys.executable, "tools/checks/coverage_floors.py")),
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("workflows", nox_session("workflows"), is_optional=True),
@@ -192,7 +199,7 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
         case []:
             return run_steps(quick_steps(scratch), CORES + 1)
         case [option] if option in SELECTIONS:
-            return run_steps(SELECTIONS[option](), 2 * CORES + 2)
+            return run_steps(SELECTIONS[option](), SLOTS)
         case [option, name, *rest] if option in SELECTIONS:
             parts = {step.name: step for step in SELECTIONS[option]()}
             if name not in parts:
