@@ -328,9 +328,10 @@ async def test_nightly_backups_of_the_manual_outlive_the_loss_of_all_volumes(tmp
     await all_ready()
     for _ in range(KEEP + 1):
         operator.back_up()
-    # Equal backups of the empty store replace only the duplicates among those of the lost store.
-    first, good, *empty = operator.backups()
-    assert (first, good) == (before_the_loss[0], before_the_loss[-1])
+    # The backups of the empty store replace only each other.
+    backups = operator.backups()
+    assert backups[:KEEP] == before_the_loss
+    good, empty = before_the_loss[-1], backups[KEEP:]
     assert len(empty) == KEEP
 
     damaged = bytearray((operator.folder / good).read_bytes())
