@@ -96,8 +96,9 @@ def test_container_limited_to_100_mib_stores_300_mb_and_replays_it_after_a_kill(
 
 
 @pytest.mark.spec("O881")
-def test_encryption_and_many_channels_within_100_mib() -> None:
-    with limited(100, "--env", "NATS_STREAMING_ENCRYPTION_KEY=key", flags="-encrypt -mc 0") as server:
+def test_encryption_and_many_channels_within_100_mib_and_the_room_for_a_health_check() -> None:
+    variables = ("--env", "NATS_STREAMING_MEMORY_LIMIT=100MB", "--env", "NATS_STREAMING_ENCRYPTION_KEY=key")
+    with limited(108, *variables, flags="-encrypt -mc 0") as server:
         server.wait_log(READY)
         with health_checks(server):
             assert completed("pub", count=40_000, size=1000, window=500, channels=2000) == 40_000
