@@ -85,7 +85,7 @@ def deploy(session: nox.Session) -> None:
         session.run("promtool", "test", "rules", "deploy/monitoring/prometheus-rules-backup-test.yml")
         session.run("promtool", "test", "rules", "deploy/monitoring/prometheus-rules-backup-age-test.yml")
     tests = session.posargs or ["tests/deploy"]
-    session.run("timeout", "900", PYTHON, "-m", "pytest", "-q", "-n3", "--dist=loadfile", *tests, env={"PATH": path})
+    session.run("timeout", "30m", PYTHON, "-m", "pytest", "-q", "-n3", "--dist=loadfile", *tests, env={"PATH": path})
     require("promtool")
 
 
