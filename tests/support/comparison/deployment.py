@@ -6,16 +6,18 @@ effect on the outcome.
 
 import importlib.metadata
 import os
+import re
 import shutil
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from server.cluster.ft.group import STANDBY_LINE
 from tests.support.cluster import leadership
-from tests.support.comparison.plans import CHANNELS, Action, Settings, Step, Topology
+from tests.support.comparison.plans import CHANNELS, LIMITS, Action, Settings, Step, Topology
 from tests.support.monitoring import pages
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, free_port
@@ -30,6 +32,8 @@ RAFT_TIMEOUTS: Final = """cluster {
   raft_heartbeat_timeout: "5s", raft_election_timeout: "5s", raft_lease_timeout: "4800ms", raft_commit_timeout: "1s"
 }"""
 """Timeouts with which a busy machine causes no election, and an idle cluster uses little CPU."""
+
+RELOAD_RESULT: Final = re.compile(r'Reloaded:|Reload: work queue "(?P<queue>\w+)" has \d+ unfinished')
 
 CLOCK_CHANNEL: Final = "clock"
 CLOCK_AGE_MS: Final = 1100
@@ -79,6 +83,8 @@ class Deployment:
         self._admin = LoggedProcess("stan-admin")
         self._admin.fork_host = build.host
         self._lost: Server | None = None
+        self.rejected: set[str] = set()
+        """The work queues whose new limits a node has rejected in the latest action."""
         self.servers = [
             Server(name, build, self._data / (name if topology is Topology.CLUSTER else "shared"))
             for name in NODE_IDS[topology]
@@ -129,6 +135,7 @@ class Deployment:
             Action.ROLL_BACK: lambda: self._use_copy(deletes_first=True),
             Action.COPY_OVER: lambda: self._use_copy(deletes_first=False),
         }
+        self.rejected.clear()
         actions[step.action]()
         if self._topology is Topology.CLUSTER:
             self.wait(self._is_leader_informed, "the leader knows the state and the limits of every node")
@@ -149,11 +156,27 @@ class Deployment:
     # ---- the actions
 
     def _reload(self, settings: Mapping[str, Settings]) -> None:
+        """Reload all nodes. If one rejects a queue's limit, raise that limit as the error advises, and start again."""
         self._configure(settings)
         for server in (*self.followers, self.leader):
-            mark = server.mark()
-            os.kill(server.pid, signal.SIGHUP)
-            server.wait_for_log("Reloaded:", since=mark, timeout_s=DEADLINE_S)
+            queue = self._reload_node(server)
+            if queue in self.rejected:
+                raise NotServingError(f"node {server.name} rejects the raised limit of {queue} too")
+            if queue:
+                self.rejected.add(queue)
+                self._reload({**settings, queue: replace(settings[queue], max_msgs=max(LIMITS))})
+                return
+
+    def _reload_node(self, server: Server) -> str:
+        """Return the work queue for whose jobs the node rejects the reload, or "" if it succeeds."""
+        mark = server.mark()
+
+        def results() -> list[re.Match[str]]:
+            return list(RELOAD_RESULT.finditer("\n".join(server.lines[mark:])))
+
+        os.kill(server.pid, signal.SIGHUP)
+        self.wait(lambda: bool(results()), f"node {server.name} reloads")
+        return results()[0]["queue"] or ""
 
     def _restart_in_turn(self, settings: Mapping[str, Settings]) -> None:
         self._configure(settings)

@@ -14,9 +14,13 @@ class Observation:
     last_seq: int
     held: frozenset[int]
     received: frozenset[int] = frozenset()
+    is_rejected: bool = False
+    """Whether the step's reload was rejected because of this channel, which then got a higher limit than planned."""
 
     def __str__(self) -> str:
         text = f"holds {_span(self.held)} of {self.last_seq}"
+        if self.is_rejected:
+            return f"rejected, {text}"
         return f"{text}, delivered {_span(self.received)}" if self.received else text
 
 
@@ -33,6 +37,7 @@ class Outcome:
 
 class Kind(StrEnum):
     SERVING = "stops serving"
+    RELOADING = "rejects a reload"
     ACCEPTING = "refuses publishes"
     HOLDING = "lacks messages"
 
@@ -75,6 +80,9 @@ def compare(plan: Plan, release: Outcome, candidate: Outcome) -> list[Difference
         for index in range(common):
             old = release.steps[index][channel]
             new = candidate.steps[index][channel]
+            if new.is_rejected and not old.is_rejected:
+                found.append(Difference(Kind.RELOADING, channel, index, plan, release, candidate))
+                break
             if new.last_seq > old.last_seq:
                 break  # the additional messages take room, so the two channels are no longer comparable
             if new.last_seq < old.last_seq and plan.steps[index].action is Action.PUBLISH:

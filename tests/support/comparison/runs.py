@@ -86,7 +86,10 @@ async def _observe(deployment: Deployment, step: Step) -> dict[str, Observation]
         stored = application.stored()
         return {
             channel: Observation(
-                stored[channel].stop - 1, frozenset(stored[channel]), received.get(channel, frozenset())
+                last_seq=stored[channel].stop - 1,
+                held=frozenset(stored[channel]),
+                received=received.get(channel, frozenset()),
+                is_rejected=step.action is Action.RELOAD and channel in deployment.rejected,
             )
             for channel in CHANNELS
         }
