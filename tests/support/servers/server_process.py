@@ -1,5 +1,6 @@
 """Runs this server as a real process on free ports: start, kill -9, restart on the same directory, and shutdown."""
 
+import os
 import re
 import shutil
 import sys
@@ -173,8 +174,8 @@ class ServerProcess(LoggedProcess):
             shutil.rmtree(self.directory, ignore_errors=True)
 
     def _ended(self) -> None:
-        # Under an environment's memory limit, the loop's CPU time includes the kernel's reclaiming of pages.
-        is_limited = environments.selected().has_memory_limit
-        texts = (STUCK_TEXT,) if is_limited else (STUCK_TEXT, BLOCKED_TEXT)
+        # The loop's CPU time includes an emulator's work, and under a memory limit, the kernel's reclaiming of pages.
+        is_inflated = "TEST_EMULATED" in os.environ or environments.selected().has_memory_limit
+        texts = (STUCK_TEXT,) if is_inflated else (STUCK_TEXT, BLOCKED_TEXT)
         reports = [line for line in self.lines if any(text in line for text in texts)]
         assert not reports, reports

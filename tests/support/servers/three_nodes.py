@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Self
 
+from server.runtime.loop_timing import BLOCKED_TEXT
 from tests.support.checkers import log_allowances
 from tests.support.cluster import leadership
 from tests.support.cluster.base import ClusterBase
@@ -36,7 +37,7 @@ BAD_LINE: Final = re.compile(r"\[(WRN|ERR|FTL)\]|Traceback")
 
 EXPECTED_LINES: Final = (
     "Options without effect together with --nats_server: -a -p",  # ServerProcess gives them
-    *(["the address space is limited"] if "TEST_EMULATED" in os.environ else []),  # under tools/checks/arm64
+    *(["the address space is limited", BLOCKED_TEXT] if "TEST_EMULATED" in os.environ else []),  # tools/checks/arm64
     "Duplicate durable subscription registration",
     " request for missing ",
     '" in close request',
