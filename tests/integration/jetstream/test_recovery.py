@@ -189,6 +189,18 @@ def stored(nodes: ThreeNodes, stream: str, count: int) -> list[int]:
     return [int(payload) for _, payload in asyncio.run(stream_of(nodes.wait_leader().url, stream, count))]
 
 
+def wait_consumer_leader(nodes: ThreeNodes) -> None:
+    """Wait until a node leads the only consumer. Before that, JetStream drops requests for it without a reply."""
+
+    def leads(node: ServerProcess) -> bool:
+        jsz = page(f"{node.monitoring_url}/jsz?consumers=1")
+        streams = [stream for account in jsz.get("account_details", ()) for stream in account.get("stream_detail", ())]
+        consumers = [consumer for stream in streams for consumer in stream.get("consumer_detail", ())]
+        return any("leader_since" in consumer.get("cluster", {}) for consumer in consumers)
+
+    wait_until(lambda: any(map(leads, nodes.running)), "the consumer's leader", *nodes.running, timeout_s=TIMEOUT_S)
+
+
 def stop_all(nodes: ThreeNodes) -> None:
     for node in nodes.running:
         node.stop()
@@ -243,4 +255,5 @@ def test_stream_without_a_leader_is_explained_and_recovers_without_its_raft_logs
             (node.directory / RAFT_LOGS / group).rename(tmp_path / node.node_id)
         nodes.start()
         assert stored(nodes, "orders", 6) == [1, 2, 3, 4, 5, 6]
+        wait_consumer_leader(nodes)
         assert Application(nodes.wait_leader().url).api("CONSUMER.INFO.orders.billing")["name"] == "billing"
