@@ -80,9 +80,6 @@ def compare(plan: Plan, release: Outcome, candidate: Outcome) -> list[Difference
         for index in range(common):
             old = release.steps[index][channel]
             new = candidate.steps[index][channel]
-            if new.is_rejected and not old.is_rejected:
-                found.append(Difference(Kind.RELOADING, channel, index, plan, release, candidate))
-                break
             if new.last_seq > old.last_seq:
                 break  # the additional messages take room, so the two channels are no longer comparable
             if new.last_seq < old.last_seq and plan.steps[index].action is Action.PUBLISH:
@@ -90,6 +87,9 @@ def compare(plan: Plan, release: Outcome, candidate: Outcome) -> list[Difference
                 break
             if old.held - new.held:
                 found.append(Difference(Kind.HOLDING, channel, index, plan, release, candidate))
+                break
+            if new.is_rejected and not old.is_rejected:
+                found.append(Difference(Kind.RELOADING, channel, index, plan, release, candidate))
                 break
     if common < len(release.steps):
         found.append(Difference(Kind.SERVING, "", common, plan, release, candidate))

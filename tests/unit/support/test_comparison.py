@@ -109,6 +109,13 @@ def test_rejected_reload_is_intended_only_if_a_queue_would_shrink(settings, max_
     assert verdict.has_failed is not is_intended
 
 
+def test_rejected_reload_does_not_excuse_a_missing_message() -> None:
+    reload = Step(Action.RELOAD, settings={"jobs": Settings(max_msgs=1)})
+    plan = Plan(Topology.STANDALONE, {"jobs": Settings(remove_acked=True)}, (PUBLISH, reload))
+    emptied = Observation(2, frozenset(), is_rejected=True)
+    assert judge(plan, outcome(holds(1, 2), holds(2, 2)), outcome(holds(1, 2), emptied), "0.16.0").has_failed
+
+
 @pytest.mark.parametrize(
     ("action", "old_limit", "new_limit", "is_intended"),
     [
