@@ -13,6 +13,7 @@ DESIGN = Path(__file__).parents[2] / "internals" / "design" / "damage.md"
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.full
 @pytest.mark.spec("O911", "O912", "O930")
 @pytest.mark.timeout(600)  # it needs about 25 s of CPU, and shares its core with other tests
 def test_damage_remains_only_where_the_design_says_so():

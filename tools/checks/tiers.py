@@ -91,12 +91,16 @@ IN_ENVIRONMENT: Final = (
 
 
 ONLY_IN_FULL_RUN: Final = frozenset(
-    {"coverage", "mysql", "original", "windows", "macos", "macos-tests", "machines", "docker", "versions", "journey"}
+    {
+        *("coverage", "journey", "original", "soak", "sanitizers", "environment"),
+        *("mysql", "versions", "windows", "macos", "macos-tests", "machines"),
+        *("images", "containers", "docker"),
+    }
 )
-"""The steps that the routine run omits."""
+"""The steps that the routine run omits, so that continuous integration ends within 30 minutes on two slow cores."""
 
-ROUTINE_CONTAINERS: Final = "minimal"
-"""Selects the tests of the minimal image."""
+ROUTINE_DEPLOY: Final = tuple(f"tests/deploy/test_{name}.py" for name in ("chart", "pods"))
+"""The tests that render the chart and run its pods."""
 
 SLOTS: Final = 2 * CORES + 2
 """The slots that the steps of the second tier share."""
@@ -178,8 +182,8 @@ def routine_steps() -> list[Step]:
             # The quick tier has run the other tests of this step.
             steps.append(Step("properties", (*PYTEST, "-m", "hypothesis and not slow", *IN_BOTH_TIERS)))
             steps.append(Step("extensions", (*PYTEST, "-m", "not slow", *ONLY_UNDER_COVERAGE)))
-        elif step.name == "containers":
-            steps.append(replace(step, command=(*step.command, "-k", ROUTINE_CONTAINERS)))
+        elif step.name == "deploy":
+            steps.append(replace(step, command=(*step.command, *ROUTINE_DEPLOY)))
         elif step.name not in ONLY_IN_FULL_RUN:
             steps.append(step)
     return [replace(step, environment={**step.environment, "TEST_EFFORT": "0"}) for step in steps]
@@ -236,7 +240,7 @@ def main(arguments: Sequence[str]) -> int:
     if not arguments:
         if subprocess.call([sys.executable, "-c", "from store.compiled import IS_COMPILED; exit(not IS_COMPILED)"]):
             print("The C modules are not in use, so only the Python inner loop was checked.")
-        print("To check other unit tests, databases, faults, containers and more, run: tools/check --routine")
+        print("To check other unit tests, databases, faults, upgrades and more, run: tools/check --routine")
     return int(has_failed)
 
 

@@ -79,6 +79,7 @@ def test_members_and_leadership_change_through_any_node_but_not_over_nats():
         assert run_on(second, f"cluster remove {second.node_id} --yes")["changed"]
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1187")
 def test_follower_reaches_every_cluster_group(tmp_path):
     async def publish(url):

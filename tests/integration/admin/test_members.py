@@ -13,6 +13,7 @@ def states(*command):
     return {row[0]: row[1] for row in rows if row and row[0] in ("a", "b", "c")}
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1190", "O1191")
 def test_one_address_shows_every_member_while_nodes_fail():
     nodes = ThreeNodes(is_patient=True)

@@ -23,7 +23,6 @@ from server.protocol import stan_pb2 as pb
 from tests.support.clients.ledger_clients import DEADLINE_S, Channel, answered, raise_if_refused
 from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, RawClient
 from tests.support.commands.admin_process import Done, stan_admin
-from tests.support.effort import sized
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, free_port
 from tests.support.network.raw_nats import ConnectionLostError
@@ -205,13 +204,14 @@ def back_up(server: ServerProcess, file: Path) -> None:
     file.unlink()
 
 
+@pytest.mark.full
 @pytest.mark.spec("B467")
-@pytest.mark.parametrize("is_embedded", sized(routine=[False], full=[False, True]))
+@pytest.mark.parametrize("is_embedded", [False, True])
 async def test_leadership_transfers(tmp_path, is_embedded):
     with three_nodes(tmp_path, is_embedded=is_embedded) as nodes:
         stan_admin("--version")  # the first command starts so slowly that it would miss its round's load
         outcomes = []
-        operations = [partial(transfer, nodes, outcomes)] * sized(routine=3, full=10)
+        operations = [partial(transfer, nodes, outcomes)] * 10
         await run_rounds(list(nodes.nodes.values()), operations)
         assert any(done.status == 0 for done in outcomes), outcomes
 

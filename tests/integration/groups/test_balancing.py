@@ -20,6 +20,7 @@ from tests.support.servers.three_nodes import PATIENT, ThreeNodes
 CHANNELS = ("eu.x", "eu.y", "eu.z")
 
 
+@pytest.mark.full
 @pytest.mark.spec("O800", "O801", "O802")
 def test_groups_balance_moves_leadership_and_channels_off_an_overloaded_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -149,6 +149,7 @@ def test_status_and_verify_commands_need_no_direct_connection_to_jetstream(tmp_p
             assert admin("jetstream", "verify", "m.1").status == 1
 
 
+@pytest.mark.full
 @pytest.mark.spec("O750", "O751")
 def test_status_and_verify_cover_all_cluster_groups(tmp_path: Path) -> None:
     """`stan-admin jetstream status` and `verify` reach the mirrors of every cluster group.

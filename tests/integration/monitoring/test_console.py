@@ -186,6 +186,7 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
     await page.until(ROWS.format("nodes"), lambda found: [row[2] for row in found].count("unreachable") == 2)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O850", "O853-O856")
 async def test_console_shows_a_stuck_consumers_message_and_a_command_that_skips_it(chromium: Browser) -> None:
     """The test follows the link in the warning banner, and runs the suggested command."""

@@ -128,6 +128,7 @@ async def test_data_is_marked_as_old_while_a_proxy_fails_its_requests(chromium: 
             assert "UTC" not in await page.run(SINCE)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1454")
 async def test_consumers_view_follows_a_skip_and_a_recreated_durable(chromium: Browser) -> None:
     """Another client has a durable of the same name, which has no problem."""
@@ -202,6 +203,7 @@ async def test_tables_from_an_overdue_report_of_the_leader_are_marked(
         assert "Unacked" not in await page.run("totals.innerText")
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1451-O1453")
 async def test_followers_console_polls_a_new_leader_at_once_and_drops_a_dead_leaders_rates(chromium: Browser) -> None:
     cluster = ThreeNodes(is_patient=True)

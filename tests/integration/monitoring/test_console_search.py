@@ -171,6 +171,7 @@ async def check_recreation(page: Page, client: RawClient, server: ServerProcess)
     await page.until(f"[{SHOWN}, {NOTE}, contains.value]", [[1], "", ""].__eq__)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1465", "O1466", "O1692")
 @pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed")
 async def test_message_list_stays_current_and_finds_what_it_displays() -> None:

@@ -28,6 +28,7 @@ async def work(subscription) -> None:
         subscription.ack(subscription.sequences[handled])
 
 
+@pytest.mark.full
 @pytest.mark.spec("O901", "O985-O987")
 async def test_busy_hung_and_late_workers_are_told_apart() -> None:
     expected = {"shipping": "busy", "billing": "stuck", "mail": "late acks", "audit": "unresponsive"}

@@ -48,6 +48,7 @@ async def shows(page, table, *expected):
     await page.until(f"{table}.hidden ? [] : {ROWS.format(table)}", lambda found: sorted(found) == sorted(expected))
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1320", "O1322")
 async def test_mirror_becomes_a_source_when_its_publishers_move(chromium, tmp_path):
     options = configure(tmp_path / "stan.conf", ["fed=events"], jetstream='mirror: ["orders"]')
@@ -151,6 +152,7 @@ def single_node(nats, folder, group):
     return ThreeNodes(["a"], nats=nats, cluster_id=CLUSTER_ID, options=options, monitoring=True)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O476")
 async def test_both_cluster_groups_show_a_move_until_it_is_complete(chromium, tmp_path):
     """The recipient's messages pass through the test, which holds the move by dropping its requests for data."""

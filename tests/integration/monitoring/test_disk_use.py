@@ -45,6 +45,7 @@ def agrees_with_du(document: dict) -> bool:
     )
 
 
+@pytest.mark.full
 @pytest.mark.spec("O992")
 async def test_publishes_are_refused_after_the_forecast_amount(tmp_path: Path) -> None:
     """The forecast time, at the measured rate, amounts to the bytes that an encrypted store then accepts."""
@@ -71,6 +72,7 @@ async def test_publishes_are_refused_after_the_forecast_amount(tmp_path: Path) -
         assert accepted == pytest.approx(expected, rel=0.15)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O990", "O991")
 async def test_every_node_explains_its_volumes(tmp_path: Path) -> None:
     """One node has its journal on another volume, a follower knows the growth, and one node is down."""

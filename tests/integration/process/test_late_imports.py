@@ -90,6 +90,7 @@ def free_descriptors(server: ServerProcess, count: int) -> Iterator[None]:
         resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1541")
 def test_full_disk_and_stop_import_nothing(tmp_path: Path) -> None:
     with volume(tmp_path / "disk", 64) as disk, ServerProcess(directory=disk / "data", command=COMMAND) as server:
@@ -131,6 +132,7 @@ def test_failover_of_a_cluster_imports_nothing() -> None:
     assert [line for node in cluster.nodes.values() for line in late_imports(node)] == []
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1541")
 def test_failover_of_an_ft_group_imports_nothing(tmp_path: Path) -> None:
     (tmp_path / "stan.conf").write_text("streaming { partitioning: true, store_limits { channels { orders: {} } } }")

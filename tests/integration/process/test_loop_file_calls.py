@@ -69,6 +69,7 @@ async def test_event_loop_of_a_standalone_server_does_not_use_its_files(tmp_path
         await use(server.url, [server])
 
 
+@pytest.mark.full
 @pytest.mark.spec("B75")
 async def test_event_loops_of_a_cluster_do_not_use_their_files(tmp_path: Path) -> None:
     with ThreeNodes(monitoring=True) as nodes, ExitStack() as stack:

@@ -87,6 +87,7 @@ def test_check_accepts_anonymous_clients_beside_a_system_account(tmp_path: Path)
     assert status == 0, output
 
 
+@pytest.mark.full
 @pytest.mark.spec("O622")
 def test_check_and_reload_fail_if_the_next_start_would(tmp_path: Path, capfd: Capture) -> None:
     config = tmp_path / "stan.conf"

@@ -388,6 +388,7 @@ def test_ports_file_has_the_format_of_nats(tmp_path: Path) -> None:
     assert list(ours.iterdir()) == []
 
 
+@pytest.mark.full
 @pytest.mark.spec("O111", "O225", "O304")
 def test_server_is_live_but_not_ready_while_embedded_nats_is_starting(tmp_path: Path) -> None:
     """`/healthz` reports both states, and SIGTERM stops the server meanwhile.

@@ -60,7 +60,8 @@ async def test_a_replay_reads_about_its_own_bytes_despite_a_large_read_ahead(hos
     assert 0 < read / (contents.count * len(PAYLOAD)) < 1.5
 
 
-@pytest.mark.parametrize("is_encrypted", [*full([False]), True], ids=["plain", "encrypted"])
+@pytest.mark.full
+@pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
 async def test_a_purge_reads_a_small_part_of_what_it_removes(host, is_encrypted):
     contents, removed = Contents(channels=2, count=6000, is_encrypted=is_encrypted), 5003
     channel = contents.names[0]
@@ -109,6 +110,7 @@ async def test_limits_and_compaction_read_the_small_blocks_of_many_channels_toge
     assert (host.reads() - before).operations < contents.channels * kept / 2
 
 
+@pytest.mark.full
 async def test_a_purge_of_small_blocks_reads_none_of_other_channels(host):
     contents, removed = Contents(channels=10, count=600, has_small_blocks=True), 500
     fill(host.directory / "data", contents)
@@ -118,6 +120,7 @@ async def test_a_purge_of_small_blocks_reads_none_of_other_channels(host):
         assert await read_bytes(host) - before < removed * len(PAYLOAD)
 
 
+@pytest.mark.full
 async def test_a_start_after_expiry_reads_little_and_delivers_no_expired_message(host):
     contents, expired = Contents(channels=4, count=4000), 3003
     period = fill(host.directory / "data", contents)
@@ -148,6 +151,7 @@ async def test_expired_messages_are_neither_mirrored_nor_copied_during_their_rem
     assert last_copy.sequence == len(kept)
 
 
+@pytest.mark.full
 async def test_pings_are_answered_while_a_replay_waits_for_the_disk(host):
     contents = Contents(channels=2, count=6000)
     fill(host.directory / "data", contents)

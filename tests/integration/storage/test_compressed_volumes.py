@@ -156,8 +156,9 @@ async def test_compact_and_export_need_room_for_their_results(tmp_path: Path) ->
             await check_served(server, payloads)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O1012", "O1013")
-@pytest.mark.parametrize("limit", [*full(["0"]), "60MB"])
+@pytest.mark.parametrize("limit", ["0", "60MB"])
 async def test_payloads_stop_compressing_on_a_nearly_full_volume(tmp_path: Path, limit: str) -> None:
     """With a limit, the new messages replace the old ones, whose pages are too few for them."""
     with volume(tmp_path / "disk", 200) as disk:

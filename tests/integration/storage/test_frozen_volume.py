@@ -78,6 +78,7 @@ async def test_server_answers_requests_and_delivers_stored_messages_while_disk_w
             assert [answer.error for answer in await asyncio.gather(*waiting)] == [""] * len(waiting)
 
 
+@pytest.mark.full
 @pytest.mark.spec("O885", "F18")
 @pytest.mark.asyncio
 async def test_cluster_keeps_acknowledging_while_the_fast_volume_of_a_follower_is_frozen():

@@ -26,6 +26,7 @@ def is_listed(status):
     return any(one["kind"] == "disk_slow" for one in status["problems"])
 
 
+@pytest.mark.full
 @pytest.mark.spec("O357")
 def test_status_warns_of_a_slow_disk_and_succeeds():
     """The warning also ends without any further write."""

@@ -110,7 +110,7 @@ def test_closed_client_leaves_no_reference_cycles() -> None:
     assert left() == {}
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_cycles_left_by_a_lost_leadership_do_not_grow_with_its_channels() -> None:
 
     def left(channels: int) -> Counter[str]:

@@ -24,7 +24,7 @@ def logged(seed: int, length: int):
 
 
 @pytest.mark.spec("O325", "O330")
-@pytest.mark.slow
+@pytest.mark.full
 @settings(max_examples=150)
 @given(logs, queries)
 def test_channel_and_client_lists_match_the_reference(log, query):

@@ -329,7 +329,7 @@ def lines_per_redelivery(members: int, room: int) -> float:
 
 
 @pytest.mark.spec("B441")
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("is_full", [True, False])
 def test_redelivery_cost_does_not_grow_with_the_size_of_the_queue_group(is_full: bool) -> None:
     """The cost is compared for 50 and 1000 queue members, both at and below their MaxInflight."""
@@ -347,7 +347,7 @@ def test_cost_of_a_member_leaving_does_not_depend_on_the_messages_of_other_membe
 
 
 @pytest.mark.spec("B440")
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("how", ["close", "time out"])
 def test_simultaneous_closes_of_queue_members_are_spread_over_log_entries(how: str) -> None:
     """A closing member passes its messages to the others, so a single entry would reassign them many times."""
