@@ -47,6 +47,17 @@ def shift_record(directory, seconds):
     (directory / LAST_BACKUP_FILE).write_text(json.dumps(record))
 
 
+def wait_until_remembered(server, node_id, time_s):
+    """Wait until `server` has written that backup to the file from which its next start reads it."""
+    journal = read_record(server.directory).journal_directory
+
+    def is_stored():
+        record = read_cluster_backup(journal)
+        return record is not None and record[1:] == (node_id, time_s)
+
+    wait_until(is_stored, "the record", server)
+
+
 def status(server):
     return admin("status", "--monitor", server.monitoring_url).out
 
@@ -109,13 +120,11 @@ async def test_console_and_status_show_the_newest_backup_of_the_cluster(tmp_path
             assert f"{started[:10]} {started[11:19]} UTC" in await page.run(f"{BOX}.innerText")
             assert page.complaints == []
 
+            # A node that still has the unshifted time in its file would later pass that on as the newer one.
+            wait_until_remembered(leader, backed_up.node_id, time_s)
+            wait_until_remembered(other, backed_up.node_id, time_s)
+
             # After a power failure, one node starts alone, and has nobody to learn from.
-            journal = read_record(other.directory).journal_directory
-
-            def is_stored():
-                return read_cluster_backup(journal)[1:] == (backed_up.node_id, time_s)
-
-            wait_until(lambda: (journal / CLUSTER_BACKUP_FILE).exists() and is_stored(), "the record", other)
             for one in (backed_up, leader, other):
                 one.kill()
             other.spawn()
@@ -135,6 +144,7 @@ async def test_console_and_status_show_the_newest_backup_of_the_cluster(tmp_path
         assert row_of(backed_up)["last_backup"] is None
 
         # A later backup has data that a restore of the first one discards, even if its record is left behind.
+        journal = read_record(other.directory).journal_directory
         back_up(leader, tmp_path / "later")
         shift_record(leader.directory, 600)
         cluster.wait_until(lambda: read_cluster_backup(journal)[2] > older_s + 500, "the later backup")
