@@ -14,7 +14,6 @@ from tests.conformance.steps import Clients, payloads, publish_unless_lost, sett
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.disks.volumes import MIB, fill, mount_tmpfs
-from tests.support.effort import sized
 from tests.support.network.ports import HOST, free_port
 from tests.support.servers.failed_starts import fatal_line, refused_start
 from tests.support.servers.server_process import REPOSITORY, ServerProcess
@@ -156,7 +155,7 @@ async def test_store_limited_by_ulimit_refuses_publishes_but_keeps_serving(tmp_p
 @pytest.mark.asyncio
 @pytest.mark.skipif(Capability.NAMESPACES in capabilities.missing(), reason="mounting a small file system needs root")
 async def test_full_memory_store_does_not_stop_the_server(tmp_path: Path, channel: str) -> None:
-    kept = sized(routine=100, full=200)
+    kept = 200  # half of the volume is left: the reserve, and more than the 64 MiB that may wait for the writer (O600)
     mount = "mount -t tmpfs tmpfs -o"
     small = f'{mount} size=64m /dev/shm && mkdir -p "$TMPDIR" && {mount} size={2 * kept}m "$TMPDIR" && exec'
     command = ("unshare", "-m", "sh", "-c", f'{small} "$@"', "sh", *SERVER)
