@@ -113,27 +113,39 @@ def test_jobs_that_somebody_has_purged_stay_in_the_channel_until_their_loss_is_a
 
 
 @pytest.mark.spec("O1620")
-def test_purge_of_finished_jobs_does_not_stop_the_queue_after_a_restart(tmp_path: Path) -> None:
+@pytest.mark.parametrize("loses_acks", [False, True], ids=["plain", "JetStream loses the acks"])
+def test_purge_of_finished_jobs_does_not_stop_the_queue_after_a_restart(tmp_path: Path, *, loses_acks: bool) -> None:
+    """JetStream confirms an ack before it writes the consumer's file, so a crash can leave an older file."""
+
     def submit(*numbers: int) -> None:
         for text in map(str, numbers):
             wait_until(lambda text=text: not app.publish("history", text), "room", timeout_s=TIMEOUT_S)
 
-    with ServerProcess(directory=tmp_path / "data", options=mirroring(tmp_path / "stan.conf")) as server:
+    options = mirroring(tmp_path / "stan.conf", "max_msgs: 5, refuse_when_full: true")
+    with ServerProcess(directory=tmp_path / "data", options=options, monitoring=True) as server:
         app = Application(server.url)
         move(app, "history")
-        submit(1, 2, 3, 4)
+        submit(1, 2, 3, 4, 5)
         assert work(app, "history", "d", 4) == ["1", "2", "3", "4"]
-        submit(5, 6, 7, 8)
-        assert work(app, "history", "d", 4) == ["5", "6", "7", "8"]
-        submit(9, 10)
-        app.settled("history", 10)
-        app.api("STREAM.PURGE.history", seq=9)
+        wait_until(lambda: any(tmp_path.rglob("obs/d/o.dat")), "the consumer's file", timeout_s=TIMEOUT_S)
+        (consumer_file,) = tmp_path.rglob("obs/d/o.dat")
+        before_last_ack = consumer_file.read_bytes()
+
+        assert work(app, "history", "d", 1) == ["5"]
+        submit(6, 7, 8, 9)
+        wait_for_problem(server, "Its consumer has not finished message 6")
+        assert app.publish("other", "committed after the record that job 5 is finished") == ""
+        app.settled("history", 9)
+        app.api("STREAM.PURGE.history", seq=6)
+        assert first_of(app, "history") == 5
 
         server.kill()
+        if loses_acks:
+            consumer_file.write_bytes(before_last_ack)
         server.start()
-        submit(11, 12)
-        assert FULL in app.publish("history", "13")
-        assert work(app, "history", "d", 4) == ["9", "10", "11", "12"]
+        submit(10)
+        assert FULL in app.publish("history", "11")
+        assert work(app, "history", "d", 5) == ["6", "7", "8", "9", "10"]
 
 
 @pytest.mark.spec("O1620", "O1625")

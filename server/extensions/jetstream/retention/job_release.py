@@ -30,11 +30,10 @@ class StreamReading(NamedTuple):
     consumers: dict[MoveMark, Info | None]
     """The consumer of each moved durable that holds messages. None if it is missing or may skip some."""
     stream: Info
-    excused_to: int = 0
-    """The channel's last message that the stream may lack without a loss.
-
-    Such a message is recorded as finished, or it comes from a backup and this server may have purged it since (O1623).
-    """
+    restored_to: int = 0
+    """The channel's last message that comes from a backup. This server may have purged it since (O1623)."""
+    released_to: int = 0
+    """The channel's last message that `RELEASED_KEY` records as finished."""
 
 
 class JobProgress(NamedTuple):
@@ -68,12 +67,16 @@ def progress_after(before: JobProgress, mark: MoveMark, reading: StreamReading, 
     state = state_of(stream)
     if consumer is None or not alignment.fits(state, time_ns(stream["state"]["first_ts"])):
         return unchanged
-    passed_to = min(alignment.passed_to(first_needed(consumer), mark), intact_to)
+
+    # A crash can rewind a consumer to finished jobs that the stream lacks. It then stays there until its next delivery.
+    gone_to = min(reading.released_to, alignment.passed_to(state.removed_to + 1, mark))
+    passed_to = min(max(alignment.passed_to(first_needed(consumer), mark), gone_to), intact_to)
     if passed_to < oldest:
         return unchanged._replace(hold=_waiting_for(consumer))
 
     # This server purges only what the channel no longer has, so somebody else has removed any other job.
-    job = max(oldest, reading.excused_to + 1, mark.accepted_to + 1, mark.in_channel(mark.stream_seq))
+    excused_to = max(reading.restored_to, reading.released_to, mark.accepted_to)
+    job = max(oldest, excused_to + 1, mark.in_channel(mark.stream_seq))
     is_removed = job <= passed_to and alignment.in_stream(job, mark) <= state.removed_to
     # With `interest` retention, JetStream itself removes the finished jobs, but all others with a deleted consumer.
     removes_finished = stream["config"]["retention"] != "limits" and before.created in ("", consumer["created"])

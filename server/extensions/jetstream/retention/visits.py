@@ -186,8 +186,7 @@ class Visits:
         if consumers and port.state.restored_ns:
             search = partial(port.store.reads.first_message_at_or_after, channel, port.state.restored_ns + 1)
             restored_to = await read_loaded(port.shell, search) - 1
-        excused_to = max(restored_to, released_to(channel.extension_state, marks))
-        return StreamReading(alignment, consumers, stream, excused_to)
+        return StreamReading(alignment, consumers, stream, restored_to, released_to(channel.extension_state, marks))
 
 
 def _turnover(channel: Channel) -> int:

@@ -72,13 +72,30 @@ def test_job_is_finished_only_if_the_consumer_could_receive_it(before, floor, in
         pytest.param({"consumers": {MARK: None}}, 0, id="missing consumer"),
         pytest.param({"alignment": replace(SOURCED, offset=99)}, 0, id="published by a client"),
         pytest.param({"alignment": replace(MIRRORED, binding=MIRRORED.binding.with_loss(103, 103))}, 2, id="lost"),
-        pytest.param({"stream": stream(105), "excused_to": 4}, 4, id="purged after the backup"),
-        pytest.param({"stream": stream(105), "excused_to": 3}, 3, id="newer than the backup"),
+        pytest.param({"stream": stream(105), "restored_to": 4}, 4, id="purged after the backup"),
+        pytest.param({"stream": stream(105), "restored_to": 3}, 3, id="newer than the backup"),
     ],
 )
 def test_job_that_the_stream_lacks_is_finished_only_if_it_comes_from_a_backup(changes, expected):
     reading = StreamReading(SOURCED, {MARK: consumer(104)}, stream())._replace(**changes)
     assert progress_after(UNKNOWN, MARK, reading, 1).finished_to == expected
+
+
+@pytest.mark.spec("O1620")
+@pytest.mark.parametrize(
+    ("floor", "first", "expected"),
+    [
+        pytest.param(104, 105, (4, "unfinished"), id="purged"),
+        pytest.param(105, 106, (4, "removed"), id="purged with an unfinished job"),
+        pytest.param(101, 105, (4, "unfinished"), id="purged, and the consumer has lost its acks"),
+        pytest.param(101, 104, (3, "unfinished"), id="the consumer can receive one again"),
+        pytest.param(101, 107, (4, "unfinished"), id="more are purged than recorded"),
+    ],
+)
+def test_job_that_is_recorded_as_finished_holds_nothing_once_the_stream_lacks_it(floor, first, expected):
+    reading = StreamReading(SOURCED, {MARK: consumer(floor)}, stream(first), released_to=4)
+    after = progress_after(UNKNOWN, MARK, reading, 1)
+    assert (after.finished_to, after.hold.reason) == expected
 
 
 @pytest.mark.spec("O1620")
