@@ -64,8 +64,10 @@ async def test_server_answers_requests_and_delivers_stored_messages_while_disk_w
             while not (log.exists() and READY_TEXT in log.read_text()):
                 await asyncio.sleep(0.05)
         async with await RawClient.connect(server.port, "app") as client:
-            old = await client.subscribe("old", start=pb.First, max_in_flight=1, auto_ack=False)
-            await old.wait_count(1)
+            # A subscription that misses the page cache once keeps reading ahead in transactions, which a freeze blocks.
+            with wholly_cached(disk.path / "data"):
+                old = await client.subscribe("old", start=pb.First, max_in_flight=1, auto_ack=False)
+                await old.wait_count(1)
             for _ in range(WARM_UP_WRITES):
                 await client.publish("new", b"x")
             with wholly_cached(disk.path / "data"), disk.frozen():
