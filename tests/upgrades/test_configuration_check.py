@@ -29,9 +29,8 @@ def test_configuration_is_checked_while_the_old_server_runs(former: Release, tmp
         app = Application(server.url)
         assert app.publish("orders", "first") == ""
         app.settled("orders", 1)
-        status, (change, *lines) = check()
+        status, lines = check()
         assert status == 0
-        assert "warning: changed in 0.17.0: a mirror's stream is purged" in change
         assert lines == [f"nats-streaming-server: note: {SYNC_COST}", "nats-streaming-server: configuration is valid"]
 
         config.write_text(text + "accounts { SHOP { jetstream: enabled } }")
