@@ -10,7 +10,7 @@ reported with the reason and counted as not run. The exit status is 1 if any inv
 
 Run the script as root. internals/design/simulation.md explains how to do without root, and which faults are skipped.
 
-    python tools/cluster_campaign.py --against 0835e70 --rounds 100
+    python tools/cluster_campaign.py --against 8335c7d --rounds 100
 
 With `--against`, a round performs an operator's actions instead, on each of these releases and on the checkout, and
 reports what works only on a release. This needs no root.

@@ -27,10 +27,7 @@ RECORDED = {
     for name, parts in json.loads(path.read_text()).items()
 }
 
-UNRELEASED: dict[str, Parts] = {
-    "jetstream.finished": {"jetstream.finished": b'{"max_bytes": 1024, "retention": "interest"}'},
-    "jetstream.released": {"jetstream.released": b"64feb19953d0 7"},
-}
+UNRELEASED: dict[str, Parts] = {}
 """The bytes that the page declares for the samples that no release has recorded yet."""
 
 EXPECTED = RECORDED | {("unreleased", name): parts for name, parts in UNRELEASED.items()}

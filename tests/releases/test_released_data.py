@@ -123,7 +123,7 @@ async def test_data_directory_of_a_single_node_opens(
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-@pytest.mark.parametrize("release", ["37aae69", "3ce1770", "be0a78b", "0f7c708", "6463e47", "0835e70"])
+@pytest.mark.parametrize("release", ["37aae69", "3ce1770", "be0a78b", "0f7c708", "6463e47", "0835e70", "8335c7d"])
 async def test_compressed_and_encrypted_store_opens(release: str, options: Sequence[str], tmp_path: Path) -> None:
     place = extracted(release, "compressed", tmp_path) / "store"
     key = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": "released-key"}
@@ -233,12 +233,12 @@ async def test_jetstream_mirrors_and_sources_resume_where_an_earlier_release_sto
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-@pytest.mark.parametrize("release", ["0835e70"])
+@pytest.mark.parametrize("release", ["0835e70", "8335c7d"])
 async def test_migration_to_jetstream_continues(release: str, tmp_path: Path) -> None:
     """The durable `billing` of each channel has acknowledged 10 of 20 messages, and has moved to a consumer.
 
     `mirrored` still has STAN publishers. Those of `switched` have moved, and have written five more messages to its
-    stream. `jobs` is a work queue, whose unfinished jobs only its stream has.
+    stream. `jobs` is a work queue, whose unfinished jobs only its stream has in the data of 0835e70.
     """
     folder, expected = extracted(release, "migrating", tmp_path), EXPECTED["migrating"]
     name, options = expected["consumer"], ("-sc", str(folder / "stan.conf"))

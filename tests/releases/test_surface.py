@@ -27,11 +27,7 @@ from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 RELEASED = json.loads((Path(__file__).parent / NEWEST / "surface.json").read_text())
 
-WITHDRAWN = {
-    "jetstream move-durable --accept-drops",
-    "jetstream move-durable --keep",
-    "jetstream move-publishers --accept-drops",
-}
+WITHDRAWN: set[str] = set()
 """The names that were removed on purpose since that release. The changelog has their upgrade steps."""
 
 

@@ -76,8 +76,7 @@ def test_queue_loses_no_job_under_leaders_of_both_releases(former: Release, tmp_
         def take_turns(*, is_switched: bool) -> None:
             for name in "aba":
                 lead(name)
-                if name == "a":  # the last release may refuse jobs until the next upgrade
-                    wait_until(lambda: offer(is_switched=is_switched), "room in the queue", timeout_s=TIMEOUT_S)
+                wait_until(lambda: offer(is_switched=is_switched), "room in the queue", timeout_s=TIMEOUT_S)
                 for _ in range(JOBS_MAX + 5):
                     offer(is_switched=is_switched)
                 finished.extend(asyncio.run(finish_jobs(nats.url, min(JOBS_MAX // 2, len(accepted) - len(finished)))))
@@ -87,7 +86,7 @@ def test_queue_loses_no_job_under_leaders_of_both_releases(former: Release, tmp_
             asyncio.run(leave_durable(nats.url))
             offer(is_switched=False)
             words = ("jetstream", "move-durable", "jobs", "work", "--yes")
-            done = app.admin(*words) if mover == "a" else admin_of(former, *words, "--keep", "--server", nats.url)
+            done = app.admin(*words) if mover == "a" else admin_of(former, *words, "--server", nats.url)
             assert done.status == 0, done
             take_turns(is_switched=False)
 

@@ -32,11 +32,12 @@ OLDER = (
     "be0a78b",
     "0f7c708",
     "6463e47",
+    "0835e70",
 )
-NEWEST = "0835e70"
+NEWEST = "8335c7d"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
-NEWEST_VERSION = "0.16.0"
+NEWEST_VERSION = "0.17.0"
 NEWEST_LEVEL = 7
 """The version and the feature level that the nodes of the last release announce."""
 

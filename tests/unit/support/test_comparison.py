@@ -92,49 +92,6 @@ def test_change_excuses_only_its_kind_of_difference_from_an_earlier_release(
     assert verdict.has_failed is not is_intended
 
 
-@pytest.mark.parametrize(
-    ("settings", "max_msgs", "is_intended"),
-    [
-        (Settings(remove_acked=True), 1, True),
-        (Settings(remove_acked=True), 2, False),
-        (Settings(remove_acked=True), 0, False),
-        (Settings(), 1, False),
-    ],
-)
-def test_rejected_reload_is_intended_only_if_a_queue_would_shrink(settings, max_msgs, is_intended) -> None:
-    reload = Step(Action.RELOAD, settings={"jobs": Settings(max_msgs=max_msgs)})
-    plan = Plan(Topology.STANDALONE, {"jobs": settings}, (PUBLISH, reload))
-    rejected = Observation(2, frozenset({1, 2}), is_rejected=True)
-    verdict = judge(plan, outcome(holds(1, 2), holds(2, 2)), outcome(holds(1, 2), rejected), "0.16.0")
-    assert verdict.has_failed is not is_intended
-
-
-def test_rejected_reload_does_not_excuse_a_missing_message() -> None:
-    reload = Step(Action.RELOAD, settings={"jobs": Settings(max_msgs=1)})
-    plan = Plan(Topology.STANDALONE, {"jobs": Settings(remove_acked=True)}, (PUBLISH, reload))
-    emptied = Observation(2, frozenset(), is_rejected=True)
-    assert judge(plan, outcome(holds(1, 2), holds(2, 2)), outcome(holds(1, 2), emptied), "0.16.0").has_failed
-
-
-@pytest.mark.parametrize(
-    ("action", "old_limit", "new_limit", "is_intended"),
-    [
-        (Action.ROLLING_RESTART, 2, 1, True),
-        (Action.ROLLING_RESTART, 3, 1, False),
-        (Action.ROLLING_RESTART, 2, 2, False),
-        (Action.RELOAD, 2, 1, False),
-    ],
-)
-def test_refusal_is_intended_only_if_a_start_has_kept_the_limit_of_a_full_queue(
-    action, old_limit, new_limit, is_intended
-) -> None:
-    change = Step(action, settings={"jobs": Settings(max_msgs=new_limit)})
-    plan = Plan(Topology.STANDALONE, {"jobs": Settings(old_limit, refuse_when_full=True)}, (PUBLISH, change, PUBLISH))
-    release = outcome(holds(1, 2), holds(2, 2), holds(4, 4))
-    candidate = outcome(holds(1, 2), holds(1, 2), holds(1, 2))
-    assert judge(plan, release, candidate, "0.16.0").has_failed is not is_intended
-
-
 def test_every_intended_difference_is_in_the_changelog() -> None:
     changelog = " ".join((REPOSITORY / "CHANGELOG.md").read_text().split())
     assert [change.changelog for change in intended.CHANGES if change.changelog not in changelog] == []

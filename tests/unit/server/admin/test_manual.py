@@ -41,7 +41,7 @@ CITED_BY_PREVIOUS_RELEASE = (
     "upgrade",
     "work-queues change-settings",
 )
-"""The pages and sections to which the errors and alerts of 0.16.0 refer."""
+"""The pages and sections to which the errors and alerts of 0.17.0 refer."""
 
 
 def current_names() -> set[str]:
