@@ -36,7 +36,6 @@ class PlanPublishersMove(Request[PublishersMove]):
     back: Flag = False
     force: Flag = False
     accept_loss: Flag = False
-    accept_drops: Flag = False
 
 
 class MovePublishers(Request[PublishersMove]):
@@ -54,5 +53,3 @@ class MovePublishers(Request[PublishersMove]):
     """With `back`, whether to open the channel without checking the stream. JetStream need not be reachable then."""
     accept_loss: Flag = False
     """Whether to move although the stream guarantees less than the channel, or messages would be lost."""
-    accept_drops: Flag = False
-    """Ignored. The `stan-admin` of release 0.16.0 always sends it."""

@@ -13,7 +13,6 @@ from server.admin.channels.matching import CONCURRENT_LOOKUPS_MAX, has_wildcard
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_requests import ChannelInfo, ProbedSubscribers, ProbeSubscribers
-from server.protocol.error_codes import ErrorCode, RefusedError
 
 
 async def find_unresponsive(data: DataLink, names: Sequence[str], channels: Sequence[ChannelInfo]) -> list[str]:
@@ -27,13 +26,8 @@ async def find_unresponsive(data: DataLink, names: Sequence[str], channels: Sequ
 
     probes = [ProbeSubscribers(channel=name) for name in names if has_wildcard(name) or name in subscribed]
     replies: list[ProbedSubscribers] = []
-    try:
-        for batch in batched(probes, CONCURRENT_LOOKUPS_MAX, strict=False):
-            replies += await asyncio.gather(*map(data.request, batch))
-    except RefusedError as error:
-        if error.code == ErrorCode.UNKNOWN_REQUEST:  # release 0.16.0 cannot probe
-            raise _refusal(subscribed) from None
-        raise
+    for batch in batched(probes, CONCURRENT_LOOKUPS_MAX, strict=False):
+        replies += await asyncio.gather(*map(data.request, batch))
 
     if blocked := [name for reply in replies for name in reply.blocked]:
         raise _refusal(blocked)
