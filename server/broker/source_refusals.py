@@ -13,14 +13,13 @@ class SourceRefusal(NamedTuple):
     moved: str = ""
     """Who has moved to JetStream."""
     way_back: str = ""
-    """The steps that allow a replay. It is a template for the channel's name, in a text and as a shell argument."""
+    """The steps that allow a replay. It is a template for the channel's name and the command that moves it back."""
 
 
 _PUBLISHERS_MOVED: Final = SourceRefusal(
     responses.PUBLISHERS_MOVED,
     "publishers",
-    "stop the new publishers, run `stan-admin jetstream move-publishers {argument} --back`, replay, and move the "
-    "publishers again",
+    "stop the new publishers, run `{move_back}`, replay, and move the publishers again",
 )
 _DURABLES_MOVED: Final = SourceRefusal(
     responses.DURABLES_MOVED,

@@ -1,6 +1,5 @@
 """Implements `nats-streaming-server export`, which writes this server's data for the original."""
 
-import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Final
@@ -19,6 +18,7 @@ from server.config.units import quote
 from server.errors import DataError, OptionError, ServerError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX
 from server.storage.migrate.exporting import SPACE_ADVICE, ExportOptions, ExportReport, export_data
+from stan_common.shell import shell_join
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.errors import StoreError
@@ -119,6 +119,6 @@ def _lines(report: ExportReport, directory: Path, node_ids: Sequence[str]) -> It
         for node_id in node_ids
     ]
     for words in starts or [["-dir", str(directory)]]:
-        yield f"start the original with your limits and: {shlex.join(common + words)}"
+        yield f"start the original with your limits and: {shell_join(common + words)}"
     if node_ids[1:]:
         yield "replace the directories of every node: a quorum of nodes with older ones would overwrite the export"

@@ -1,7 +1,6 @@
 """`stan-admin migrate finish` and `undo`: remove one server's data from a directory that has been taken over."""
 
 import dataclasses
-import shlex
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ from server.admin.terminal.summaries import exit_on_error
 from server.config.pasted_text import check_path
 from server.storage.migrate import separation
 from server.storage.migrate.separation import Separated
+from stan_common.shell import shell_join
 
 Directory = Annotated[Path, typer.Option("--dir", help="The server's -dir.")]
 LogPath = Annotated[
@@ -77,5 +77,5 @@ def _separate(
     text = f"{verb} {effect}" if done.files else f'"{directory}" has no files of {owner}'
     if done.moved_dir is not None:
         option = () if done.moved_log_path is None else ("-cluster_log_path", done.moved_log_path)
-        text += f". To use that data, start {owner} with: {shlex.join(('-dir', done.moved_dir, *option))}"
+        text += f". To use that data, start {owner} with: {shell_join(('-dir', done.moved_dir, *option))}"
     show_result(done, text, as_json=as_json)

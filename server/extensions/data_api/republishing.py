@@ -7,7 +7,6 @@ so that the caller can continue with another request.
 A message for a channel of another cluster group is appended to an outbox, from which it is forwarded (O796).
 """
 
-import shlex
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -35,6 +34,7 @@ from server.protocol.republishing_requests import (
 )
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import TIME_SLICE_NS
+from stan_common.shell import command_line
 from store.errors import CorruptionError, MessageLoad, NotLoadedError, UnreadableError
 from store.files.room import STEP_BYTES
 from store.machine.state import Channel, Refusal, Result
@@ -153,7 +153,8 @@ def _with_way_out(text: str, name: str) -> str:
     """Add to the error `text` of a replay to channel `name` how to proceed, if its applications have moved."""
     if (refusal := refusal_in(text)) is None:
         return text
-    return f"{text}. To replay, {refusal.way_back.format(channel=format_value(name), argument=shlex.quote(name))}"
+    move_back = command_line("stan-admin jetstream move-publishers", [name], ["--back"])
+    return f"{text}. To replay, {refusal.way_back.format(channel=format_value(name), move_back=move_back)}"
 
 
 def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish) -> str:

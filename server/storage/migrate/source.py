@@ -10,7 +10,6 @@ import json
 import mmap
 import os
 import re
-import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -31,6 +30,7 @@ from server.storage.original_lock import (
     unused,
 )
 from stan_common.file_checks import exists, glob, is_dir, is_file
+from stan_common.shell import shell_quote
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
@@ -170,7 +170,7 @@ def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
         raise DataError(
             f'this server has its own data in "{directory}", which an import would omit: start the server on that'
             " directory, or back it up and restore the backup. To import only the original's files, first move that"
-            f" data away with: stan-admin migrate undo --dir {shlex.quote(str(directory))} --to PATH"
+            f" data away with: stan-admin migrate undo --dir {shell_quote(directory)} --to PATH"
         )
     with unused(directory) as (confirm, is_certain):
         source = read_data(directory, info, reading, confirm)

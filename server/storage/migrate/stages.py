@@ -8,12 +8,12 @@ The table keeps three invariants:
 3. No event deletes the only copy of a message. Only `finish` deletes anything, and only what has been imported.
 """
 
-import shlex
 from enum import Enum, auto
 from pathlib import PurePath
 from typing import Final, NamedTuple
 
 from server.errors import DataError
+from stan_common.shell import shell_quote
 
 
 class DirectoryStage(Enum):
@@ -163,4 +163,4 @@ def check(stage: DirectoryStage, event: DirectoryEvent, directory: PurePath) -> 
     """Raise DataError if `event` is refused in `stage`."""
     outcome = TABLE[stage][event]
     if isinstance(outcome, str):
-        raise DataError(outcome.format(dir=shlex.quote(str(directory))))
+        raise DataError(outcome.format(dir=shell_quote(directory)))

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import shlex
 from collections.abc import Awaitable
 from contextlib import suppress
 from datetime import datetime
@@ -11,6 +10,7 @@ from typing import Any, Final
 from server.config.units import quote
 from server.errors import Cause, ServerError, SubjectError
 from server.nats.link import Link, NoRespondersError
+from stan_common.shell import command_line
 
 REQUEST_TIMEOUT_S: Final = 5.0
 """Timeout for a JetStream API request, in seconds. A clustered JetStream may have to wait for its leader."""
@@ -83,7 +83,7 @@ def _consumer_limit_advice(stream: str) -> str:
     """JetStream does not say which limit applies, and reports -1 for a stream that has the server's default (O751)."""
     return (
         f"stream {quote(stream)} needs room for one more (NATS 2.15 allows 1,000 by default). Delete unused consumers,"
-        f" or run `nats stream edit {shlex.quote(stream)} --max-consumers N` with a higher number."
+        f" or run `{command_line('nats stream edit', [stream], ['--max-consumers', 'N'])}` with a higher number."
         " If the NATS account has max_consumers, raise that first"
     )
 

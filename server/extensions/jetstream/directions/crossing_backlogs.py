@@ -14,6 +14,7 @@ from server.extensions.jetstream.consumers.creation import list_consumers
 from server.extensions.jetstream.copying.stream_view import state_of
 from server.extensions.jetstream.directions.crossing_room import count_limit
 from server.extensions.jetstream.directions.crossing_sizes import count_fitting
+from stan_common.shell import command_line
 from store.machine.state import Channel, State
 
 
@@ -65,4 +66,4 @@ class ConsumerBacklogs:
 def _how_to_raise_limits(config: Info) -> str:
     if has_channel_limits(config):
         return "raise the channel's limits and reload"
-    return f"raise the stream's limits (nats stream edit {config['name']})"
+    return f"raise the stream's limits ({command_line('nats stream edit', [config['name']])})"

@@ -13,6 +13,7 @@ from server.extensions.jetstream.client import stream_limits
 from server.extensions.jetstream.client.api import RECORD_OVERHEAD_BYTES
 from server.extensions.jetstream.client.streams import Info
 from server.extensions.port import BrokerPort
+from stan_common.shell import command_line
 from store.machine.state import Channel
 
 STEP_MAX: Final = 65536
@@ -92,7 +93,7 @@ def limit_refusal(
         remedy = "raise the channel's max_msgs or max_bytes and reload"
     elif owed + unread > capacity.stream and not stream_limits.has_channel_limits(info["config"]):
         side, kept = "stream", capacity.stream
-        remedy = f"raise the stream's limits (nats stream edit {info['config']['name']})"
+        remedy = f"raise the stream's limits ({command_line('nats stream edit', [info['config']['name']])})"
     else:
         return ""
     return (

@@ -4,7 +4,6 @@ The move compares the durable's backlog with the stream, provides the consumer, 
 the durable, which keeps its position.
 """
 
-import shlex
 from typing import Final
 
 from server.config.units import quote
@@ -35,6 +34,7 @@ from server.extensions.jetstream.durables.move import DurableMove
 from server.extensions.jetstream.durables.names_in_use import names_in_use
 from server.protocol.data_requests import ConsumerPlan
 from server.protocol.namesakes import same_name_error
+from stan_common.shell import shell_quote
 from store.entries.operations import MoveMark
 
 _PARTIAL_NOTE: Final = (
@@ -127,7 +127,7 @@ def _check_replacement(
         raise ServerError(
             f"a new consumer would skip up to {skipped} {'message' if skipped == 1 else 'messages'}, from stream"
             f" sequence {first} on, that consumer {quote(name)} has not acknowledged and the durable may never"
-            f" have received: pass --consumer {shlex.quote(name)} --adopt instead, which repeats at most {repeats}"
+            f" have received: pass --consumer {shell_quote(name)} --adopt instead, which repeats at most {repeats}"
             f" and skips at most {skips} of the durable's messages. If they are processed or not needed, add"
             f" {'--replace ' * is_unasked}--accept-loss",
             Cause.POSSIBLE_LOSS,

@@ -8,7 +8,6 @@ position that has expired.
 
 import asyncio
 import logging
-import shlex
 from collections import deque
 from contextlib import aclosing
 from dataclasses import replace
@@ -27,6 +26,7 @@ from server.extensions.jetstream.records.position import SourcePosition, decode
 from server.extensions.jetstream.records.status import BINDING_KEY
 from server.extensions.port import BrokerPort
 from server.protocol.subjects import POSITION_CHANNEL_PREFIX
+from stan_common.shell import shell_quote
 from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
@@ -140,7 +140,7 @@ async def _search(shared: Shared, channel: Channel, stream: str, until_ns: int) 
     if samples and (not tail or await _has_any(port, channel, samples.union(recent))):
         raise UnknownPositionError(
             f"{_UNKNOWN}. Publish the stream sequence of the last message that the channel has received, or 0 to copy "
-            f"all: stan-pub {shlex.quote(POSITION_CHANNEL_PREFIX + channel.name)} SEQUENCE"
+            f"all: stan-pub {shell_quote(POSITION_CHANNEL_PREFIX + channel.name)} SEQUENCE"
         )
     return 0
 

@@ -15,7 +15,6 @@ JetStream removes a job as soon as its workers have finished it, and would keep 
 import asyncio
 import hashlib
 import logging
-import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
@@ -58,6 +57,7 @@ from server.extensions.jetstream.records.status import NOT_ATTACHED, SHOWN_RANGE
 from server.extensions.jetstream.sources import position_channel
 from server.extensions.jetstream.sources.selection import SubjectSelection
 from server.protocol.bridge_status import BridgeStatus
+from stan_common.shell import command_line
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import values_of
 from store.machine.state import Channel
@@ -147,7 +147,7 @@ class Source(Runner):
         if self.is_retired:
             raise ServerError(
                 f"`finish` has handed stream {quote(self.stream)} over, so the channel no longer receives its jobs:"
-                f" first run `nats stream edit {shlex.quote(self.stream)} --retention limits`",
+                f" first run `{command_line('nats stream edit', [self.stream], ['--retention', 'limits'])}`",
                 Cause.SETTING,
             )
 

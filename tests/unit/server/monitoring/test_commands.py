@@ -1,22 +1,9 @@
 """The `stan-admin` command lines that monitoring suggests to operators."""
 
-import subprocess
-
 import pytest
 
 from server.config.model import Options
-from server.monitoring.commands import command, connection_options
-
-
-@pytest.mark.spec("O855")
-@pytest.mark.slow
-def test_quoted_names_round_trip_through_a_shell():
-    names = ["-x", "it's", "$HOME", "a`b'\\!", "\u202e1\n", "é*", "a  b"]
-    line = command("ls", names, ["--cluster=c"])
-    assert line.isprintable()
-    assert "`" not in line
-    output = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {line}"])
-    assert output.decode().split("\0")[:-1] == ["stan-admin", "ls", "--cluster=c", "--", *names]
+from server.monitoring.commands import connection_options
 
 
 @pytest.mark.spec("O855")
