@@ -51,6 +51,15 @@ class JobLoss(NamedTuple):
     jobs: int
 
 
+def way_out_of_loss(setting: str) -> str:
+    """Return how to apply a `setting` that a `JobLoss` names without discarding the other services' jobs."""
+    if setting == "keep_for":
+        return "start the missing service, give up its jobs by listing only the others before you remove keep_for"
+    if setting == "max_bytes":
+        return "let the workers finish (the history of min_age must fit too, so lower that first)"
+    return "let the workers finish"
+
+
 class LimitState(StrEnum):
     """Says whose limits apply to a channel."""
 
