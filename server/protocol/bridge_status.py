@@ -35,7 +35,7 @@ class BridgeStatus(Reply):
     trouble: str
     """The error that currently prevents copying, or "" if copying works."""
     cause: str = ""
-    """The `server.errors.Cause` of `trouble`, or "" if it has none. A leader of 0.16.0 never sends it."""
+    """The `server.errors.Cause` of `trouble`, or "" if it has none."""
     warning: str = ""
     """A problem that does not stop copying, or ""."""
     offset: int = 0

@@ -22,7 +22,7 @@ class Move(_message.Message):
     def __init__(self, channel: _Optional[str] = ..., epoch: _Optional[int] = ..., donor: _Optional[str] = ..., recipient: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("version", "move", "event", "sequence", "settings", "error", "part", "is_settled", "is_done", "stored", "limits", "identity", "level")
+    __slots__ = ("version", "move", "event", "sequence", "settings", "error", "part", "is_settled", "is_done", "stored", "limits", "identity")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MOVE_FIELD_NUMBER: _ClassVar[int]
     EVENT_FIELD_NUMBER: _ClassVar[int]
@@ -35,7 +35,6 @@ class Envelope(_message.Message):
     STORED_FIELD_NUMBER: _ClassVar[int]
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
-    LEVEL_FIELD_NUMBER: _ClassVar[int]
     version: int
     move: Move
     event: int
@@ -48,8 +47,7 @@ class Envelope(_message.Message):
     stored: Stored
     limits: Limits
     identity: str
-    level: int
-    def __init__(self, version: _Optional[int] = ..., move: _Optional[_Union[Move, _Mapping]] = ..., event: _Optional[int] = ..., sequence: _Optional[int] = ..., settings: _Optional[_Iterable[str]] = ..., error: _Optional[str] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., is_settled: _Optional[bool] = ..., is_done: _Optional[bool] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., identity: _Optional[str] = ..., level: _Optional[int] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., move: _Optional[_Union[Move, _Mapping]] = ..., event: _Optional[int] = ..., sequence: _Optional[int] = ..., settings: _Optional[_Iterable[str]] = ..., error: _Optional[str] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., is_settled: _Optional[bool] = ..., is_done: _Optional[bool] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., identity: _Optional[str] = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("max_msgs", "max_bytes", "message_overhead", "max_age_ns", "now_ns", "first")

@@ -76,7 +76,7 @@ TABLE: Final[dict[tuple[MoveStage, MoveEvent], str]] = {
     (MoveStage.NO_OFFER, MoveEvent.ADOPTED): "note_progress",
     (MoveStage.OFFERED, MoveEvent.TIMER): "send_offer",
     (MoveStage.OFFERED, MoveEvent.PROGRESS): "note_progress",
-    (MoveStage.OFFERED, MoveEvent.FETCH): "send_messages",  # a recipient whose feature level is too low is refused
+    (MoveStage.OFFERED, MoveEvent.FETCH): "send_messages",
     (MoveStage.OFFERED, MoveEvent.RELEASE): "log_release",  # to RELEASED, the commit point, unless a limit is exceeded
     (MoveStage.OFFERED, MoveEvent.CANCEL): "log_withdrawal",  # to NO_OFFER
     (MoveStage.OFFERED, MoveEvent.REFUSED): "log_withdrawal",

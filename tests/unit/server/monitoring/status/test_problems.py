@@ -261,7 +261,7 @@ def test_dead_member_is_listed_with_the_remaining_fault_tolerance(others, expect
 
 @pytest.mark.spec("O647")
 @pytest.mark.parametrize("is_up", [True, False])
-@pytest.mark.parametrize(("version", "is_too_old"), [("0.6.0", True), ("0.15.9", True), ("0.16.0", False)])
+@pytest.mark.parametrize(("version", "is_too_old"), [("0.6.0", True), ("0.16.9", True), ("0.17.0", False)])
 def test_node_below_the_previous_release_is_an_error(version, is_too_old, is_up):
     leader = replace(LEADER, members=[MemberStatus("a", is_up=True), MemberStatus("b", is_up=is_up)])
     problems, _ = find_problems(Facts(own=A, leader_id="a", leader=leader, peers={"b": replace(B, version=version)}))
