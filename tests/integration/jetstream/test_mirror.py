@@ -173,7 +173,7 @@ async def test_another_publisher_is_reported_until_its_message_is_removed(pair: 
         await scene.status("shared")
         await scene.nats.request("shared", b"foreign", timeout_s=DEADLINE_S)
         await scene.publish("shared", b"b")
-        await scene.status("shared", "nats stream rmm shared 2")
+        await scene.status("shared", "stan-admin jetstream move-publishers shared")
         await scene.publish("shared", b"c")
         await scene.api("STREAM.MSG.DELETE.shared", seq=2)
         assert await scene.payloads("shared", 4) == b"a b c"
@@ -190,7 +190,7 @@ async def test_mirror_reports_a_loss_or_an_error_if_another_client_writes_to_its
         await scene.status("raced")
         await scene.nats.request("raced", b"foreign", timeout_s=DEADLINE_S)
         await scene.publish("raced", b"b", b"c", b"d")
-        found = await eventually(scene.statuses, lambda one: one["raced"]["lost"] or "rmm" in one["raced"]["trouble"])
+        found = await eventually(scene.statuses, lambda one: one["raced"]["lost"] or "wrote" in one["raced"]["trouble"])
         status = found["raced"]
         if status["lost"]:  # otherwise the idle check came first, or the first message was sent alone
             assert (status["lost_sequences"], await scene.payloads("raced", 4)) == ([[2, 2]], b"a foreign c d")

@@ -1,7 +1,6 @@
 """Finds a mirror's stream and its position there, and records what the stream has lost. `resume.py` decides."""
 
 import logging
-import shlex
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -21,6 +20,7 @@ from server.extensions.jetstream.mirrors.ledger import REMOVED, Ledger
 from server.extensions.jetstream.mirrors.writing import MirrorWriter
 from server.extensions.jetstream.records.binding import Binding, remains_of
 from server.extensions.jetstream.records.status import SHOWN_RANGES_MAX
+from stan_common.shell import command_line
 from store.entries.message import timestamp_ns
 from store.machine.state import Channel
 
@@ -103,7 +103,7 @@ class Locator:
         if binding.blocked_at:
             with suppress(JetStreamError):  # the blockage is the more useful error, and the next check tries again
                 await self._shared.keep_limits(channel, stream.name)
-            raise JetStreamError(_foreign_message_error(channel, stream.name, max(end + 1, stream.first_seq), last))
+            raise JetStreamError(_foreign_message_error(channel, max(end + 1, stream.first_seq), last))
         self.sole_writer_ns = self.sole_writer_ns or max(self._port.shell.wall_ns(), channel.last_timestamp_ns)
         self._ledger.floors.clear()
         _log_position(channel, stream, before, binding, window.acked)
@@ -182,14 +182,13 @@ def _log_position(channel: Channel, stream: StreamView, before: Binding, after: 
         )  # fmt: skip
 
 
-def _foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
-    """Return the error of a blocked mirror. A removal is the last advice, since JetStream acknowledged the message."""
+def _foreign_message_error(channel: Channel, first: int, seq: int) -> str:
+    """Return the error of a blocked mirror. It advises no removal, since JetStream has acknowledged the messages."""
     which, them = (f"messages {first} to {seq} do", "them") if first < seq else (f"message {seq} does", "it")
+    move = command_line("stan-admin jetstream move-publishers", [channel.name])
     return (
         f"stream {which} not match the channel: another publisher wrote {them}. "
-        f"Run `stan-admin jetstream move-publishers {shlex.quote(channel.name)}`, which gives each side the messages "
+        f"Run `{move}`, which gives each side the messages "
         "that it lacks, and makes the channel refuse publishes. If its publishers are not moving to JetStream yet, "
-        "stop the other publisher first, and afterwards repeat the command with --back. "
-        f"Only if nobody needs the stream's last message, remove it instead (nats stream rmm {stream} {seq}), "
-        "and mirroring will continue after it"
+        "stop the other publisher first, and afterwards repeat the command with --back"
     )
