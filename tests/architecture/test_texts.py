@@ -20,6 +20,12 @@ def test_no_file_contains_a_machine_specific_path_or_a_package_registry_host() -
     assert found == []
 
 
+def test_only_one_module_quotes_words_for_a_shell() -> None:
+    """`shlex.quote` keeps backticks and unprintable characters, and `shlex.join` lets a name pass for an option."""
+    users = [place for place in package_modules() if re.search(r"(import|from) shlex\b", place.read_text("utf-8"))]
+    assert list(map(relative, users)) == ["stan_common/shell.py"]
+
+
 def test_files_that_git_ignores_are_not_checked(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("tests.architecture.checkout.ROOT", tmp_path)
     for name in ("README.md", "uv.lock", "clients/python/uv.lock", "clients/python/.venv/pyvenv.cfg", "tools/check"):

@@ -21,7 +21,13 @@ function placeOf(channel, consumerTitle) {
 // Returns a problem that a leader has reported at `time`, as it is listed while no leader checks it.
 function asUnchecked(problem, time) {
   const advice = "This is checked again when a leader reports"
-  return { ...problem, severity: "unknown", text: `as of ${utcTime(time)}, ${problem.text}`, advice }
+  return { ...problem, severity: "unknown", text: `as of ${utcTime(time)}, ${problem.text}`, advice, commands: [] }
+}
+
+// Returns the parts of an advice. Backticks only select the font: a copy button needs an entry in `commands`.
+function createAdvice(advice, commands) {
+  const code = (part) => (commands.includes(part) ? createCommand(part) : createElement("code", "", part))
+  return advice.split("`").map((part, index) => (index % 2 ? code(part) : printable(part)))
 }
 
 class Banner {
@@ -113,21 +119,16 @@ class Banner {
   fill(row, problem) {
     row.element.className = problem.severity
     setText(row.severity, SEVERITIES[problem.severity] ?? problem.severity)
-    for (const part of ["place", "text"]) {
-      const full = printable(problem[part])
-      const short = full.replace(LONG_WORD, "$1…$2")
-      setText(row[part], short)
-      setTitle(row[part], short === full ? "" : full)
-    }
-    if (problem.advice !== row.problem?.advice) {
-      const parts = problem.advice.split("`") // commands are between backticks
-      const code = (part) => (part.includes("--cluster=") ? createCommand(part) : createElement("code", "", part))
-      row.advice.replaceChildren(...parts.map((part, index) => (index % 2 ? code(part) : printable(part))))
-    }
-    const { channel, consumer_id: consumer } = problem
+    const { channel, consumer_id: consumer, commands = [] } = problem
+    const place = printable(problem.place)
+    const short = place.replace(LONG_WORD, "$1…$2")
+    setText(row.place, short)
+    setTitle(row.place, short === place ? "" : place)
+    setText(row.text, problem.text) // it may contain a command, which would lose a quote if it were shortened
+    if (problem.advice !== row.problem?.advice) row.advice.replaceChildren(...createAdvice(problem.advice, commands))
     row.link.hidden = !channel || Boolean(consumer ? this.consumerId : this.channel)
     row.link.href = `#${new URLSearchParams({ channel, ...(consumer && { consumer }) })}`
-    const blamesMessage = problem.kind === "stuck" && problem.advice.includes("messages skip")
+    const blamesMessage = problem.kind === "stuck" && commands.length > 0 // the command skips that message
     setText(row.link, blamesMessage ? "Show message" : consumer ? "Show consumer" : "Show channel")
     row.problem = problem
   }

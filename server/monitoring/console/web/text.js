@@ -67,7 +67,9 @@ function createButton(text, onClick, ...more) {
 
 // Returns a command line with a button that copies it. `navigator.clipboard` would need HTTPS.
 function createCommand(text) {
-  const words = text.split(/( +)/).map((word, index) => (index % 2 ? word : createElement("span", "", word)))
+  // The server has escaped what is unprintable. A browser that knows fewer characters must not change a name.
+  const span = (word) => Object.assign(createElement("span"), { textContent: word })
+  const words = text.split(/( +)/).map((word, index) => (index % 2 ? word : span(word)))
   const code = createElement("code", "", ...words)
   const copy = createButton("", () => {
     getSelection().selectAllChildren(code)

@@ -10,7 +10,7 @@ from server.monitoring.status.findings import Finding, HeldBack, MovedConsumer, 
 from server.protocol.bridge_status import BridgeStatus
 
 from .nodes import AFTER_FULL_DISK
-from .problem import ERROR, UNKNOWN, WARNING, Problem, at_channel, at_consumer
+from .problem import ERROR, UNKNOWN, WARNING, Advice, Problem, at_channel, at_consumer
 
 _RAISE_STREAM_LIMIT: Final = (
     "JetStream's storage limit is `max_file_store`, or else follows from the space that was free when NATS started."
@@ -128,16 +128,18 @@ def of_streams(findings: Iterable[Finding]) -> Iterator[Problem]:
 def of_moved_durables(findings: Iterable[Finding], connection: Sequence[str]) -> Iterator[Problem]:
     for finding in findings:
         if isinstance(finding, MovedConsumer):
-            severity, advice, options = _CONSUMER_PROBLEMS[finding.kind]
-            if options is not None:
-                advice += move_command(finding, options, connection)
+            severity, remedy, options = _CONSUMER_PROBLEMS[finding.kind]
+            advice = remedy if options is None else with_move_command(remedy, finding, options, connection)
             kind = "unchecked" if severity == UNKNOWN else finding.kind
             yield at_consumer(finding, kind, severity, f"it has moved to JetStream, but {finding.text}", advice)
 
 
-def move_command(finding: HeldBack | MovedConsumer, options: Sequence[str], connection: Sequence[str]) -> str:
-    """Return the end of an advice, which offers `move-durable` with `options` for the finding's durable."""
+def with_move_command(
+    advice: str, finding: HeldBack | MovedConsumer, options: Sequence[str], connection: Sequence[str]
+) -> Advice:
+    """Return `advice`, followed by `move-durable` with `options` for the finding's durable."""
     if not finding.removal:
-        return f": see `{' '.join(('stan-admin jetstream move-durable', *options))}`"
+        return f"{advice}: see `{' '.join(('stan-admin jetstream move-durable', *options))}`"
     durable, *owner = finding.removal
-    return f": `{command('jetstream move-durable', (finding.channel, durable), (*owner, *options, *connection))}`"
+    move = command("jetstream move-durable", (finding.channel, durable), (*owner, *options, *connection))
+    return t"{advice}: `{move}`"

@@ -9,9 +9,10 @@ from server.monitoring.certificates import JWT
 from server.monitoring.commands import command
 from server.monitoring.status.facts import NodeFacts
 from server.protocol import local_socket
+from stan_common.shell import shell_quote
 from store.files.deleted import DELETED_TEXT
 
-from .problem import ERROR, UNKNOWN, WARNING, Problem, at_node
+from .problem import ERROR, UNKNOWN, WARNING, Advice, Problem, at_node
 
 LOAD_MAX: Final = 0.7
 """Event loop utilisation above which a serving node gets a warning. The alert StanEventLoopBusy uses it too."""
@@ -137,8 +138,8 @@ def _readiness_advice(node: NodeFacts) -> str:
 
 def _rebuild_advice(node: NodeFacts) -> str:
     return (
-        f"It is being rebuilt, and its damaged files are in {quote(node.set_aside)}. If it lacks space, enlarge its"
-        " volume. Replace it with an empty one only if the other nodes are intact:"
+        f"It is being rebuilt, and its damaged files are in {shell_quote(node.set_aside)}. If it lacks space, enlarge"
+        " its volume. Replace it with an empty one only if the other nodes are intact:"
         " `stan-admin manual repair if-it-does-not-heal`"
     )
 
@@ -182,13 +183,13 @@ def _of_connections(node: NodeFacts) -> Iterator[Problem]:
         yield at_node(node.id, "connections_low", WARNING if count < limit else ERROR, text, advice)
 
 
-def _space_advice(node: NodeFacts, text: str, connection: Sequence[str]) -> str:
+def _space_advice(node: NodeFacts, text: str, connection: Sequence[str]) -> Advice:
     if node.set_aside:
         return _rebuild_advice(node)
     if node.stream_advice and node.stream_advice in text:
         return _SHRINK_STREAMS
     purge = command("channels purge", ("CHANNEL",), ("--keep=1000", *connection))
     return (
-        "Free or add space, or find a large channel with `stan-admin channels ls` and purge it from a node's machine or"
-        f" container: `{purge}`. See `stan-admin manual repair a-full-disk`"
+        t"Free or add space, or find a large channel with `stan-admin channels ls` and purge it from a node's machine"
+        t" or container: `{purge}`. See `stan-admin manual repair a-full-disk`"
     )

@@ -1,8 +1,10 @@
 """A problem to show to the operator, with its severity and its place. Pure."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from string.templatelib import Template
 from typing import Final
 
+from server.monitoring.commands import Command
 from server.monitoring.status.findings import Finding
 
 ERROR: Final = "error"
@@ -16,6 +18,9 @@ SERVER: Final = "this server"
 
 CLUSTER: Final = "cluster"
 
+type Advice = str | Template
+"""An advice that offers a `Command` is a template string, which keeps the command apart from the sentence."""
+
 
 @dataclass(frozen=True)
 class Problem:
@@ -26,21 +31,35 @@ class Problem:
     place: str
     text: str
     advice: str
-    """What the operator should do. Backticks mark commands and configuration keys."""
+    """What the operator should do. Backticks mark commands and configuration keys, and no name in it has one."""
     node: str = ""
     channel: str = ""
     consumer_id: int = 0
+    commands: list[str] = field(default_factory=list)
+    """The complete command lines that appear in `advice`."""
 
 
-def at_node(node_id: str, kind: str, severity: str, text: str, advice: str) -> Problem:
-    return Problem(kind, severity, f'node "{node_id}"' if node_id else SERVER, text, advice, node=node_id)
+def at_node(node_id: str, kind: str, severity: str, text: str, advice: Advice) -> Problem:
+    place = f'node "{node_id}"' if node_id else SERVER
+    return Problem(kind, severity, place, text, _sentences(advice), node=node_id, commands=_commands(advice))
 
 
-def at_channel(name: str, part: str, kind: str, severity: str, text: str, advice: str) -> Problem:
+def at_channel(name: str, part: str, kind: str, severity: str, text: str, advice: Advice) -> Problem:
     place = f'channel "{name}", {part}' if part else f'channel "{name}"'
-    return Problem(kind, severity, place, text, advice, channel=name)
+    return Problem(kind, severity, place, text, _sentences(advice), channel=name, commands=_commands(advice))
 
 
-def at_consumer(finding: Finding, kind: str, severity: str, text: str, advice: str) -> Problem:
+def at_consumer(finding: Finding, kind: str, severity: str, text: str, advice: Advice) -> Problem:
     problem = at_channel(finding.channel, finding.consumer, kind, severity, text, advice)
     return replace(problem, consumer_id=finding.consumer_id)
+
+
+def _sentences(advice: Advice) -> str:
+    if isinstance(advice, str):
+        return advice
+    return "".join(part if isinstance(part, str) else str(part.value) for part in advice)
+
+
+def _commands(advice: Advice) -> list[str]:
+    values = () if isinstance(advice, str) else advice.values
+    return [value for value in values if isinstance(value, Command)]
