@@ -60,5 +60,5 @@ def describe_streams(sizes: Sequence[StreamSize]) -> str:
     return (
         f"JetStream streams occupy the volume: {named}. Purging or deleting a channel does not shrink its stream: lower"
         " a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has"
-        " been a source"
+        " been a source. Never purge a work queue's stream, which blocks the queue"
     )

@@ -1,4 +1,4 @@
-"""Tests the number of replicas of a mirror's stream while the NATS cluster grows."""
+"""Tests the number of replicas of a mirror's stream in a NATS cluster, and what depends on it."""
 
 import asyncio
 import json
@@ -15,8 +15,11 @@ from server.extensions.jetstream.client.api import JetStream, JetStreamError, er
 from server.extensions.jetstream.client.replicas import Replicas, require_all_online
 from server.extensions.jetstream.client.stream_creation import Destination, find_or_create
 from server.storage.streams.identity import check_identity
+from tests.support.clients.jetstream import Application, configure
+from tests.support.clients.moved_queues import create_durables, run
 from tests.support.network.nats_process import HOST, NatsProcess, free_port
 from tests.support.network.raw_nats import RawNats
+from tests.support.servers.server_process import ServerProcess
 
 
 class Api:
@@ -34,6 +37,19 @@ class Api:
         if "error" in (answer := json.loads(reply.data or '{"error": {}}')):
             raise error_from_reply(answer["error"])
         return answer
+
+
+def nats_cluster(directory: Path) -> list[NatsProcess]:
+    """Return three NATS servers with JetStream, of which the first two can form a cluster alone."""
+    ports = [free_port() for _ in range(3)]
+    routes = json.dumps([f"nats://{HOST}:{port}" for port in ports[:2]])
+    return [
+        NatsProcess(
+            options=("-js", "-sd", str(directory / f"n{index}"), "-n", f"n{index}"),
+            configuration=f'cluster {{ name: test, listen: "{HOST}:{port}", routes: {routes} }}',
+        )
+        for index, port in enumerate(ports)
+    ]
 
 
 async def settle(url: str, replicas: Replicas, count: int) -> None:
@@ -74,18 +90,10 @@ def test_stream_gains_replicas_as_the_nats_cluster_grows_unless_a_count_is_confi
 ) -> None:
     """A stream has one replica per NATS server, up to three, until the test configures a count of 1.
 
-    The test also checks that a replica's directory is refused to a renamed or standalone NATS server, and that a
-    replica that is down is noticed.
+    On an external JetStream, the default does not raise that number again. The test also checks that a replica's
+    directory is refused to a renamed or standalone NATS server, and that a replica that is down is noticed.
     """
-    ports = [free_port() for _ in range(3)]
-    routes = json.dumps([f"nats://{HOST}:{port}" for port in ports[:2]])
-    nodes = [
-        NatsProcess(
-            options=("-js", "-sd", str(tmp_path / f"n{index}"), "-n", f"n{index}"),
-            configuration=f'cluster {{ name: test, listen: "{HOST}:{port}", routes: {routes} }}',
-        )
-        for index, port in enumerate(ports)
-    ]
+    nodes = nats_cluster(tmp_path)
     default, one = Replicas(3, is_explicit=False), Replicas(1, is_explicit=True)
     with ExitStack() as stack:
         for node in nodes[:2]:
@@ -106,5 +114,27 @@ def test_stream_gains_replicas_as_the_nats_cluster_grows_unless_a_count_is_confi
         nodes[2].start()
         asyncio.run(settle(nodes[0].url, default, 3))
         asyncio.run(settle(nodes[0].url, one, 1))
-    assert caplog.text.count('Stream "orders" has one replica') == 1
+        asyncio.run(settle(nodes[0].url, Replicas(1, is_explicit=False, is_external=True), 1))
+    assert caplog.text.count('Stream "orders" has one replica') == 2
     assert 'is on NATS server "n' in str(one.explained("orders", JetStreamError("stream is offline", 10118)))
+
+
+@pytest.mark.spec("O765", "O1643")
+def test_queue_on_an_external_cluster_is_replicated_and_finished_only_if_nats_keeps_its_jobs(tmp_path: Path) -> None:
+    limits = "store_limits { max_bytes: 1MB, remove_acked: true }"
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["jobs"]', streaming=limits)
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(node) for node in nats_cluster(tmp_path)]
+        asyncio.run(settle(nodes[0].url, Replicas(3, is_explicit=True), 3))  # JetStream now knows all its servers
+        stack.enter_context(ServerProcess(nats_url=nodes[0].url, options=options))
+        app = Application(nodes[0].url)
+        create_durables(app, "jobs", "billing", "audit")
+        app.settled("jobs", 0)
+        assert app.api("STREAM.INFO.jobs")["config"]["num_replicas"] == 3
+
+        for command in ("move-durable jobs billing", "move-durable jobs audit", "move-publishers jobs"):
+            run(app, command)
+        for command in ("finish --dry-run", "finish"):  # the locked version of NATS is affected
+            assert "upgrade every NATS server to 2.14.10, 2.15.3" in run(app, command, status=1)
+        assert app.api("STREAM.INFO.jobs")["config"]["retention"] == "limits"
+        run(app, "finish --leave jobs")
