@@ -208,7 +208,7 @@ def test_a_message_that_cannot_be_dead_lettered_waits_and_the_reason_is_logged(r
         assert len(letters(leader)) == (0 if reason == "size" else 3)
 
 
-def with_small_dead_letter_channel(limit, *, refuse_when_full):
+def small_target(limit, *, refuse_when_full):
     jobs = ChannelLimits(max_deliveries=1, dead_letters="dead.foo", refuse_when_full=refuse_when_full)
     return StoreLimits(channels={"foo": jobs, "dead.foo": ChannelLimits(**limit)})
 
@@ -217,9 +217,7 @@ def with_small_dead_letter_channel(limit, *, refuse_when_full):
 @pytest.mark.parametrize("has_durable", [False, True])
 @pytest.mark.parametrize("limit", [{"max_msgs": 2}, {"max_bytes": 2500}], ids=["max_msgs", "max_bytes"])
 def test_dead_letter_of_a_refusing_queue_evicts_only_acknowledged_ones(limit, has_durable, caplog):
-    with leading(
-        limits=with_small_dead_letter_channel(limit, refuse_when_full=True), hb_interval_ns=NEVER_NS
-    ) as leader:
+    with leading(limits=small_target(limit, refuse_when_full=True), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         handler = me.subscribe("dead.foo", "handler", durable="h") if has_durable else None
         me.subscribe("foo", "in", ack_wait_s=1, durable="d")
@@ -232,14 +230,14 @@ def test_dead_letter_of_a_refusing_queue_evicts_only_acknowledged_ones(limit, ha
             me.ack(handler, 1)
             leader.loop.move(3)
             assert given_up(leader) == [2, 3]
-        leader.leadership.adopt_limits(with_small_dead_letter_channel({}, refuse_when_full=True))
+        leader.leadership.adopt_limits(small_target({}, refuse_when_full=True))
         leader.loop.move(3)
         assert given_up(leader)[-3:] == [2, 3, 4]
 
 
 @pytest.mark.spec("B278")
 def test_dead_letter_of_a_channel_that_drops_messages_evicts_older_ones():
-    small = with_small_dead_letter_channel({"max_msgs": 2}, refuse_when_full=False)
+    small = small_target({"max_msgs": 2}, refuse_when_full=False)
     with leading(limits=small, hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1, durable="d")
