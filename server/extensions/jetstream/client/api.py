@@ -15,6 +15,12 @@ from stan_common.shell import command_line
 REQUEST_TIMEOUT_S: Final = 5.0
 """Timeout for a JetStream API request, in seconds. A clustered JetStream may have to wait for its leader."""
 
+CREATION_TIMEOUT_S: Final = 30.0
+"""Timeout for the creation of a durable consumer, which JetStream confirms only once the consumer has a leader.
+
+JetStream may choose a server that has just failed as the first leader. Each round of the election then takes 4 to 9 s.
+"""
+
 RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
 """Backoff delays of a mirror or source after consecutive failures, in seconds. The last one repeats."""
 
@@ -59,17 +65,18 @@ class JetStream:
     async def request(self, verb: str, **fields: object) -> Any:
         """Send a JetStream API request and return the decoded JSON reply. Raises JetStreamError."""
         payload = json.dumps(fields).encode() if fields else b""
+        timeout_s = CREATION_TIMEOUT_S if fields.get("action") == "create" else REQUEST_TIMEOUT_S
         try:
-            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 await self.link.connected()  # otherwise the request would be dropped and could only time out
-            answer = json.loads(await self.link.request_or_raise(self.subject(verb), payload, REQUEST_TIMEOUT_S))
+            answer = json.loads(await self.link.request_or_raise(self.subject(verb), payload, timeout_s))
         except SubjectError as error:
             raise JetStreamError(str(error)) from error
         except NoRespondersError as error:
             text = "JetStream is disabled, or this NATS account is not allowed to use it"
             raise JetStreamError(text, cause=Cause.SETTING) from error
         except TimeoutError as error:  # not every NATS server reports a missing responder (O624)
-            text = f"JetStream did not respond within {REQUEST_TIMEOUT_S:.0f} s: it may be disabled or have no leader"
+            text = f"JetStream did not respond within {timeout_s:.0f} s: it may be disabled or have no leader"
             raise JetStreamError(text, cause=Cause.JETSTREAM_UNAVAILABLE) from error
         if "error" in answer:
             refusal = error_from_reply(answer["error"])

@@ -1,6 +1,9 @@
 """JetStream API requests, with a real NATS server. See also tests/integration/jetstream/test_jetstream.py."""
 
 import asyncio
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -8,6 +11,7 @@ from server.extensions.jetstream.client import api
 from server.extensions.jetstream.client.api import JetStream, JetStreamError, error_from_reply
 from server.nats.dial import Security
 from server.nats.link import Link
+from tests.support.clocks.moved_loop import MovedLoop
 from tests.support.network.nats_process import NatsProcess
 
 pytestmark = pytest.mark.slow  # a pause of a process can exceed the timeouts for connecting and for a request
@@ -47,6 +51,18 @@ async def test_request_timeout_error_suggests_that_jetstream_is_disabled(
                 await JetStream(link).request("INFO")
         finally:
             await link.close()
+
+
+@pytest.mark.spec("O740")
+def test_only_the_creation_of_a_consumer_waits_for_an_election() -> None:
+    async def reply_after_an_election(_subject: str, _payload: bytes, timeout_s: float) -> bytes:
+        await asyncio.wait_for(asyncio.sleep(9), timeout_s)
+        return b"{}"
+
+    link: Any = SimpleNamespace(connected=AsyncMock(), request_or_raise=reply_after_an_election)
+    assert MovedLoop().run_task(JetStream(link).request("CONSUMER.CREATE.s.c", action="create")) == {}
+    with pytest.raises(JetStreamError, match="within 5 s"):
+        MovedLoop().run_task(JetStream(link).request("CONSUMER.INFO.s.c"))
 
 
 @pytest.mark.parametrize(
