@@ -15,8 +15,8 @@ from server.config.units import quote
 from server.protocol.data_requests import ConsumerPosition, DurableInfo, FindConsumerPosition, MoveDurableBack
 
 RESET_CONDITION: Final = (
-    "Do so only if the consumer has really processed everything before {position}: it was never reset, recreated or"
-    " filtered, it gave up on no message, and the stream removed none before its delivery"
+    "Reset a durable only if its consumer has really processed everything before that message: it was never reset,"
+    " recreated or filtered, it gave up on no message, and the stream removed none before its delivery"
 )
 
 
@@ -127,9 +127,14 @@ def describe_position(position: ConsumerPosition) -> str:
     return text
 
 
-def _print_reset_hint(address: ClusterAddress, channel: str, durable: DurableInfo, position: ConsumerPosition) -> None:
+def reset_hint(address: ClusterAddress, channel: str, durable: DurableInfo, position: ConsumerPosition) -> str:
+    """Offer the command that advances the durable to its consumer's position, or return "" if that is not ahead."""
     if position.reset_to <= position.next:
-        return
+        return ""
     command = command_for(address, "durables reset", channel, durable, "--to", str(position.reset_to))
-    condition = RESET_CONDITION.format(position=f"message {position.reset_to}")
-    warn(f"to repeat less, run `{command}` after moving back. {condition}")
+    return f"to repeat less, run `{command}` after moving back"
+
+
+def _print_reset_hint(address: ClusterAddress, channel: str, durable: DurableInfo, position: ConsumerPosition) -> None:
+    if hint := reset_hint(address, channel, durable, position):
+        warn(f"{hint}. {RESET_CONDITION}")

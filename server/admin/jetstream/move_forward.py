@@ -9,25 +9,20 @@ from server.admin.access.data_requests import DataLink, run_linked
 from server.admin.consumers.durables import (
     confirm_for,
     describe_durable,
-    find_durable,
+    look_up_durable,
 )
 from server.admin.jetstream.move_requests import request_to_end
 from server.admin.terminal.output import counted, finish_dry_run, show_result, warn
 from server.config.units import format_duration, quote
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, DurableInfo, MoveDurable, PlanDurableMove
 
-MAY_DECLARE: Final = (
-    "the application can bind to it by name, or declare it with a create-or-update call and the default deliver policy,"
-    " which keeps its position but replaces its settings. A create-only call, such as consumers.add() in Node, fails"
-)
 MUST_BIND: Final = (
-    "the application must bind to it by name instead of declaring it, because JetStream refuses to change its deliver"
-    " policy and start sequence"
+    "the application must bind to the consumer by name, and cannot declare it:"
+    " see `stan-admin manual jetstream/applications bind-to-the-consumer-or-declare-it`"
 )
-BIND_CALLS: Final = "To bind, call Consumer() in Go, consumers.get() in Node or pull_subscribe_bind() in Python"
 DROP_HEADERS: Final = (
-    "Before it forwards a mirrored message to another stream, it must drop the Nats- headers, such as"
-    " Nats-Expected-Last-Sequence: JetStream would refuse that copy, or never store it"
+    "drop the Nats- headers before you forward a message to another stream:"
+    " see `stan-admin manual reference/jetstream headers`"
 )
 
 
@@ -111,7 +106,7 @@ def move_one(
     """Move the durable that `names` identifies by its name, client and queue group."""
 
     async def prepare(data: DataLink) -> tuple[Move, ConsumerPlan]:
-        move = Move(await find_durable(data, options.channel, *names), options)
+        move = Move(await look_up_durable(data, options.channel, *names), options)
         return move, await move.prepare(data, dry_run=dry_run)
 
     move, plan = run_linked(address, prepare)
@@ -119,7 +114,9 @@ def move_one(
         warn(f"consumer {quote(plan.consumer)}: {note}")
     if dry_run:
         _print_usage(plan, plan)
-        document = move.durable.document("refused") | plan.document("unique_name", "declarable", "compared", "marks")
+        document = move.durable.document("refused") | plan.document(
+            "unique_name", "declarable", "compared", "marks", "has_headers"
+        )
         if not plan.existed:  # an offline durable still counts pending messages that the channel has removed
             document["unacked"] = min(move.durable.unacked, plan.pending)
         finish_dry_run(_effect(move, plan), document, as_json=as_json)
@@ -195,11 +192,14 @@ def _destination(plan: ConsumerPlan) -> str:
     return f", delivering to {quote(plan.deliver_subject)}{queue}" if plan.deliver_subject else ""
 
 
-def usage_note(result: ConsumerInfo, plan: ConsumerPlan) -> str:
-    """Return how the new application must attach to its consumer, and treat its messages."""
-    calls = "" if plan.deliver_subject else f". {BIND_CALLS}"
-    return f"{MAY_DECLARE if result.declarable else MUST_BIND}{calls}. {DROP_HEADERS}"
+def usage_notes(result: ConsumerInfo, plan: ConsumerPlan) -> list[str]:
+    """Return the restrictions on how the new application attaches to its consumer, and treats its messages."""
+    notes = [] if result.declarable else [MUST_BIND]
+    if plan.has_headers and not plan.was_moved:
+        notes.append(DROP_HEADERS)
+    return notes
 
 
 def _print_usage(result: ConsumerInfo, plan: ConsumerPlan) -> None:
-    warn(f"consumer {quote(result.consumer)}: {usage_note(result, plan)}")
+    for note in usage_notes(result, plan):
+        warn(note)

@@ -11,13 +11,13 @@ from server.admin.access.data_requests import DataLink, run_linked
 from server.admin.channels.matching import ChannelDirectory, Match
 from server.admin.consumers.durables import durable_pages, wait_for_earlier_removals
 from server.admin.jetstream.batches import REFUSED, SKIPPED, ItemBatch, Outcome, Subject
-from server.admin.jetstream.move_back import RESET_CONDITION, MoveBack, MoveBackOptions, describe_position
+from server.admin.jetstream.move_back import RESET_CONDITION, MoveBack, MoveBackOptions, describe_position, reset_hint
 from server.admin.jetstream.move_forward import (
     Move,
     MoveDurableOptions,
     describe_adoption,
     describe_consumer,
-    usage_note,
+    usage_notes,
 )
 from server.admin.terminal.output import confirm, counted
 from server.config.units import quote
@@ -143,7 +143,7 @@ def move_many(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Move every selected durable that is offline. Exit with status 1 if any is, or would be, left out."""
+    """Move every selected durable that is not in use. Exit with status 1 if any is, or would be, left out."""
     batch = ItemBatch(as_json=as_json, dry_run=dry_run)
     planned = run_linked(address, lambda data: _plan_moves(data, batch, selection, options, dry_run=dry_run))
     for _, move in planned:
@@ -183,9 +183,7 @@ async def _plan_moves(
 ) -> list[tuple[_Found, Move]]:
     """Plan the moves so that no two consumers get the same name or deliver subject."""
 
-    async def prepare(found: _Found) -> tuple[_Found, Move] | Outcome:
-        if found.durable.refused:
-            return Outcome(REFUSED, found.durable.refused, is_failure=True)
+    async def prepare(found: _Found) -> tuple[_Found, Move]:
         replaces = options.replace and not found.durable.moved_consumer  # so that the command can be repeated
         move = Move(found.durable, replace(options, channel=found.channel, owner=found.owner, replace=replaces))
         await move.prepare(data, dry_run=dry_run)
@@ -215,8 +213,8 @@ async def _plan_moves(
 def _outcome(plan: ConsumerPlan, result: ConsumerInfo, words: tuple[str, str]) -> Outcome:
     """Describe a move or its preview. `words` are the results for a durable that moves, and for one that had moved."""
     is_unchanged = plan.was_moved and result.existed and not plan.recreated
-    fields = result.document("unique_name", "compared", "marks") | {"notes": plan.notes}
-    notes = (*plan.notes, usage_note(result, plan))
+    fields = result.document("unique_name", "compared", "marks", "has_headers") | {"notes": plan.notes}
+    notes = (*plan.notes, *usage_notes(result, plan))
     word = words[1] if is_unchanged else words[0]
     return Outcome(word, describe_consumer(result, plan), fields, notes, is_quiet=is_unchanged and not result.given_up)
 
@@ -244,12 +242,12 @@ def move_many_back(
         return await batch.run(await _select(data, batch, selection, dry_run=dry_run), _Found.subject, prepare)
 
     async def change(data: DataLink, rollback: MoveBack) -> Outcome:
-        return _back_outcome("moved back", await rollback.run(data, rollback.options.owner))
+        return _back_outcome(address, "moved back", rollback, await rollback.run(data, rollback.options.owner))
 
     planned = run_linked(address, plan_all)
     if dry_run:
         for found, rollback in planned:
-            batch.report(found.subject(), _back_outcome("would move back", rollback.position))
+            batch.report(found.subject(), _back_outcome(address, "would move back", rollback, rollback.position))
     elif planned:
         deleted = counted(sum(rollback.position.deletes for _, rollback in planned), "consumer")
         effect = f"This moves back {_count([found for found, _ in planned])}, and deletes {deleted}"
@@ -261,12 +259,8 @@ def move_many_back(
     batch.finish()
 
 
-def _back_outcome(result: str, position: ConsumerPosition) -> Outcome:
+def _back_outcome(address: ClusterAddress, result: str, rollback: MoveBack, position: ConsumerPosition) -> Outcome:
     detail = describe_position(position)
-    if position.reset_to <= position.next:
-        return Outcome(result, detail, position.document("marks"))
-    note = (
-        "to repeat less, run `stan-admin durables reset` with the consumer's position as --to, after moving back."
-        f" {RESET_CONDITION.format(position='that position')}"
-    )
-    return Outcome(result, f"{detail}; the consumer is at {position.reset_to}", position.document("marks"), (note,))
+    if hint := reset_hint(address, rollback.options.channel, rollback.durable, position):
+        return Outcome(result, f"{detail}; {hint}", position.document("marks"), (RESET_CONDITION,))
+    return Outcome(result, detail, position.document("marks"))

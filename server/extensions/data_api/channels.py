@@ -10,10 +10,9 @@ from typing import Final
 
 from server.broker.loading import after_load
 from server.broker.removal_steps import first_seq_steps
-from server.broker.requests.administration import RangeRemoval
+from server.broker.requests.administration import RangeRemoval, sends_pings
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from server.extensions.backlog import count_backlog
-from server.extensions.data_api.clients import sends_pings
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.protocol.backlog_requests import Backlog, ReadBacklog
 from server.protocol.data_api import InvalidValueError, format_value

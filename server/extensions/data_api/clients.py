@@ -2,12 +2,6 @@
 
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.protocol.data_requests import ClientInfo, CloseClientRequest, ReadClient
-from store.machine.state import Client
-
-
-def sends_pings(client: Client) -> bool:
-    """Return whether the client has announced pings, without which it cannot notice that it was closed (B71)."""
-    return bool(client.protocol and client.conn_id and client.ping_interval_s)
 
 
 def handlers(port: BrokerPort) -> Handlers:

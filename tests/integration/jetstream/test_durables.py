@@ -16,6 +16,7 @@ from server.extensions.jetstream.consumers.creation import BATCH_MAX, create_con
 from server.extensions.jetstream.consumers.settings import start_settings
 from server.nats.dial import Security
 from server.nats.link import Link
+from server.protocol import stan_pb2 as pb
 from tests.support.clients.durable_scene import ACK_WAIT_S, DEADLINE_S, S, Scene
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
@@ -406,6 +407,33 @@ async def test_move_fails_if_the_stream_has_only_a_placeholder_for_a_message(sce
     assert await scene.moved("d", "--consumer", "again") == {"consumer": "again", "stream": scene.stream, "next": 3}
 
 
+@pytest.mark.spec("O1662")
+async def test_queue_group_of_exited_members_moves_as_previewed(scene: Scene) -> None:
+    await scene.publish(3)
+    for name in ("exited1", "exited2"):
+        client = await RawClient.connect(scene.url, name)
+        options = {"start": pb.First, "ack_wait_s": ACK_WAIT_S, "auto_ack": False}
+        await client.subscribe(scene.channel, durable_name="d", queue_group="g", **options)
+        await client.nats.close()
+
+    preview = await scene.move("--all", "--dry-run", "--json")
+    assert preview.err.count("does not respond") == 2
+    assert preview.document[0]["ack_wait_ns"] == ACK_WAIT_S * S
+    assert (await scene.moved("--all"))[0]["result"] == "moved"
+    assert await scene.drain("d-g") == [1, 2, 3]
+
+
+@pytest.mark.spec("O1295")
+async def test_way_back_of_several_durables_prints_their_resets(scene: Scene) -> None:
+    await scene.publish(3)
+    await scene.use("d", 3, (1,))
+    await scene.moved("d")
+    assert await scene.drain("d") == [2, 3]
+    done = await scene.move("--all", "--back", "--yes")
+    assert f"`stan-admin durables reset {scene.channel} d --client app --to 4`" in done.out
+    assert "only if its consumer has really processed" in done.err
+
+
 class CrashError(Exception):
     """Simulates a crash of the server, after which nothing is cleaned up."""
 
@@ -489,7 +517,8 @@ async def test_application_may_declare_its_consumer(scene: Scene, acked: int) ->
     assert await scene.moved("d") == {"consumer": "d", "stream": scene.stream, "next": acked + 1, "existed": True}
     await declare(scene)
     assert await scene.drain("d") == list(range(acked + 1, 5))
-    assert all("or declare it" in note for note in notes)
+    assert not any("must bind" in note for note in notes)
+    assert ["Nats- headers" in note for note in notes] == [True, True, False]
 
 
 @pytest.mark.spec("O747")

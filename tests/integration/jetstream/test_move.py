@@ -6,10 +6,13 @@ from pathlib import Path
 import pytest
 
 from server.extensions.jetstream.client.reading import sequence_of
+from server.extensions.jetstream.consumers.descriptions import PAUSED_UNTIL
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from tests.support.clients.builds import ClientProgram, c_client
-from tests.support.clients.jetstream import jetstream_at, stream_of
+from tests.support.clients.jetstream import Application, jetstream_at, stream_of
+from tests.support.clients.moved_queues import create_durables, problems, run, wait_for_problem
+from tests.support.clients.publisher_moves import mirror
 from tests.support.clients.worker import ClientWorker
 from tests.support.commands.admin_process import Done, stan_admin
 from tests.support.network.nats_process import NatsProcess
@@ -150,8 +153,8 @@ def test_applications_migrate_to_jetstream_under_load_without_losing_messages(
         assert [(seq, payload.decode()) for seq, payload in found] == channel
 
 
-def test_durable_of_a_crashed_application_counts_as_in_use(tmp_path: Path) -> None:
-    """`move-durable` refuses to convert the durable to a JetStream consumer until the dead client is closed."""
+@pytest.mark.spec("O1662")
+def test_durable_of_a_crashed_application_moves(tmp_path: Path) -> None:
     (tmp_path / "stan.conf").write_text(BEFORE)
     with ServerProcess(directory=tmp_path / "data", options=("-c", str(tmp_path / "stan.conf"))) as server:
         with ClientWorker(c_client(), "moves") as moves:
@@ -160,7 +163,23 @@ def test_durable_of_a_crashed_application_counts_as_in_use(tmp_path: Path) -> No
             assert moves.publish(CHANNEL, "one") == ""
             moves.wait_messages("moves", 1)
         words = ("jetstream", "move-durable", CHANNEL, DURABLE, "--yes")
-        assert 'used by "moves"' in admin(server, *words).err
-        assert admin(server, "clients", "close", "moves", "--yes").status == 0
         assert admin(server, *words).document["next"] == 1
         assert asyncio.run(go_on(server.url, 1)) == [(1, "one")]
+
+
+@pytest.mark.spec("O1663")
+def test_status_names_a_paused_consumer_after_a_crash(tmp_path: Path) -> None:
+    (tmp_path / "stan.conf").write_text(BEFORE)
+    options = ("-c", str(tmp_path / "stan.conf"))
+    with ServerProcess(directory=tmp_path / "data", options=options, monitoring=True) as server:
+        app = Application(server.url)
+        create_durables(app, "bills", DURABLE)
+        mirror(app, "bills")
+        config = {"durable_name": DURABLE, "ack_policy": "explicit", "pause_until": PAUSED_UNTIL}
+        app.api(f"CONSUMER.CREATE.bills.{DURABLE}", stream_name="bills", config=config)
+        server.kill()
+        server.start()
+
+        wait_for_problem(server, 'consumer "billing" of stream "bills" paused')
+        run(Application(server.url), "move-durable bills billing --replace")
+        assert "paused" not in problems(server)

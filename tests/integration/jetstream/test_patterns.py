@@ -78,7 +78,7 @@ def test_one_command_moves_the_durables_of_all_groups_and_back(app: Application)
         'jobs.eu audit (client one): moved, consumer "audit" of stream "jobs-eu" resumes at message 1 [1]',
         'jobs.us audit (client one): moved, consumer "audit" of stream "jobs-us" resumes at message 1 [1]',
     ]
-    assert done.err.count("bind to it by name") == 1
+    assert done.err.count("Nats- headers") == 1
     assert "no durable on" in app.admin("jetstream", "move-durable", "jobs.*", "missing", "--yes").err
 
     for words in ("", "--consumer same"):

@@ -10,7 +10,7 @@ from server.config.units import quote
 from server.errors import Cause, ServerError
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.client.api import stream_info, time_ns
-from server.extensions.jetstream.client.streams import Info
+from server.extensions.jetstream.client.streams import Info, channel_of
 from server.extensions.jetstream.consumers.creation import list_other_consumers
 from server.extensions.jetstream.consumers.descriptions import (
     Consumers,
@@ -71,6 +71,7 @@ async def move_unmarked(move: DurableMove) -> ConsumerPlan:
     plan.notes += counterpart.notes if differences.is_complete else [*counterpart.notes, _PARTIAL_NOTE]
     if adopted and request.adopt:
         plan.repeats, plan.skips = adoption_counts(adopted, position, state_of(before).removed_to + 1)
+    plan.has_headers = counterpart.is_offset_recorded or bool(channel_of(before["config"]))
     plan.compared = differences.total
     plan.given_up = differences.missing + skipped
     if move.is_dry_run:

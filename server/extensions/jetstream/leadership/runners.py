@@ -19,6 +19,7 @@ from server.extensions.jetstream.client.api import (
 from server.extensions.jetstream.client.replicas import Replicas
 from server.extensions.jetstream.client.stream_creation import Destination
 from server.extensions.jetstream.client.streams import forbid_batches
+from server.extensions.jetstream.consumers.leftovers import Leftovers
 from server.extensions.jetstream.consumers.watch import MovedConsumers
 from server.extensions.jetstream.copying.runner import Shared
 from server.extensions.jetstream.directions.change import DirectionChange
@@ -66,6 +67,7 @@ class Runners:
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
         self.moved_consumers = MovedConsumers(self._shared, self.stream_of)
+        self.leftovers = Leftovers(self._shared, self.moved_consumers)
         self.visits = Visits(self._shared, self._alignment, self.moved_consumers)
         self.switches = Switches(self._shared, self._new_source, self._mirror_ended, self._redirect)
         subjects = options.source_subjects()
@@ -102,6 +104,7 @@ class Runners:
         port.shell.schedule_in_slices(map(self._note_messages, tuple(port.state.channels_by_id)))
         port.shell.start(self._watch, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
         port.shell.start(self.moved_consumers.watch, "Checking moved durables", retry_s=RETRY_DELAYS_S[-1])
+        port.shell.start(self.leftovers.watch, "Checking for unfinished moves", retry_s=RETRY_DELAYS_S[-1])
         port.shell.start(self._forbid_batches, "Checking the streams of removed mirrors", retry_s=RETRY_DELAYS_S[-1])
         self.switches.start()
         for source in self.configured.values():

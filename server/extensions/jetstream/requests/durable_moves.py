@@ -7,9 +7,11 @@ has been abandoned.
 import asyncio
 import logging
 
+from server.config.units import quote
 from server.errors import Cause, ServerError
 from server.extensions.jetstream.client.reading import ConsumerLostError
 from server.extensions.jetstream.durables.backlog_comparison import Report
+from server.extensions.jetstream.durables.exited_clients import close_all, exited_clients
 from server.extensions.jetstream.durables.first_move import move_unmarked
 from server.extensions.jetstream.durables.move import DurableMove, OutcomeUnknownError
 from server.extensions.jetstream.durables.repeated_move import repeat_move
@@ -22,18 +24,25 @@ logger = logging.getLogger(__name__)
 
 
 async def plan_move(bridge: Bridge, request: PlanDurableMove, report: Report) -> ConsumerPlan:
-    return await _move_or_repeat(DurableMove(bridge, request, report))
+    exited = await exited_clients(bridge.port, request.channel, request.id)
+    plan = await _move_or_repeat(DurableMove(bridge, request, report, assumes_offline=bool(exited)))
+    for client in exited:
+        plan.notes.append(f"client {quote(client.client_id)} does not respond, so the move closes its connection")
+    return plan
 
 
 async def move_durable(
     bridge: Bridge, move_lock: asyncio.Lock, request: MoveDurable, report: Report
 ) -> ConsumerInfo | Committed[ConsumerInfo] | Refusal:
     async with move_lock:
+        await close_all(bridge.port, await exited_clients(bridge.port, request.channel, request.id))
         move = DurableMove(bridge, request, report)
         try:
             plan = await _move_or_repeat(move)
         except OutcomeUnknownError as error:
             return error.refusal
+        finally:
+            bridge.runners.leftovers.note_move(request.channel)
 
     bridge.moved_consumers.found(request.id)
     info = ConsumerInfo(**plan.model_dump(include=set(ConsumerInfo.model_fields)))

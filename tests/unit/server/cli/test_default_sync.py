@@ -7,7 +7,7 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.config.nats_jetstream import SYNC_COST, fsyncs_each_write, has_default_sync
+from server.config.nats_jetstream import fsyncs_each_write, has_default_sync
 from server.node.component_options import child_config
 
 FILE = "-st FILE -dir d"
@@ -29,7 +29,7 @@ ALWAYS = {"sync_interval": "always"}
         ("-st MEMORY", MIRROR, True, False),
         (f"{FILE} -js", "", True, False),
         (f"{FILE} -js", 'streaming { jetstream { mirror: ["a"], url: "nats://127.0.0.1:1" } }', True, False),
-        (FILE, MIRROR + SYNC_COST.rpartition("section: ")[2], {"sync_interval": "2m"}, False),
+        (FILE, MIRROR + 'jetstream { sync_interval: "2m" }', {"sync_interval": "2m"}, False),
         (FILE, MIRROR + 'jetstream { sync: "1s" }', {"sync": "1s"}, False),
         ("-st MEMORY", MIRROR + "jetstream { sync_interval: always }", ALWAYS, False),
     ],

@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 
 from server.broker.channels import ChannelBridge
+from server.broker.requests.clients import DUPLICATE_PROBE_S
 from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream.client.api import JetStreamError
 from server.extensions.jetstream.client.reading import StreamMessage
 from server.extensions.jetstream.consumers.creation import CONSUMER_NOT_FOUND, list_other_consumers
+from server.extensions.jetstream.consumers.descriptions import PAUSED_UNTIL
+from server.extensions.jetstream.consumers.leftovers import CHECK_INTERVAL_S, Leftovers
 from server.extensions.jetstream.consumers.watch import WATCH_INTERVAL_S, MovedConsumers
 from server.extensions.jetstream.copying import stream_view
 from server.extensions.jetstream.copying.runner import Shared
@@ -25,7 +28,7 @@ from server.protocol.bridge_status import BridgeStatus
 from store.entries.operations import MoveMark
 from tests.support.leader import harness as leader_harness
 from tests.support.leader.data_requests import answers, ask, refusal, send
-from tests.support.leader.harness import Leader, leading
+from tests.support.leader.harness import Client, Leader, leading
 
 MOVE, PLAN = "change.jetstream.move", "read.jetstream.move"
 BACK, PLAN_BACK = "change.jetstream.back", "read.jetstream.consumer"
@@ -124,7 +127,10 @@ def leader(bridge: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
         differences = Shared(port, bridge).differences
         bridge.watch = MovedConsumers(Shared(port, bridge), lambda _channel: bridge.stream)
         port.shell.start(bridge.watch.watch, "Checking moved durables", retry_s=None)
+        bridge.leftovers = Leftovers(Shared(port, bridge), bridge.watch)
+        port.shell.start(bridge.leftovers.watch, "Checking for unfinished moves", retry_s=None)
         extension = SimpleNamespace(
+            leftovers=bridge.leftovers,
             port=port,
             jetstream=bridge,
             complete=bridge.refresh,
@@ -209,6 +215,67 @@ def test_preview_without_polling_says_that_it_has_compared_only_a_part(leader: L
 
 
 @pytest.mark.spec("O744")
+def resume(leader: Leader, **connect: int) -> Client:
+    client = Client(leader, "me")
+    leader.feed(client.connect_bytes(**connect))
+    client.subscribe("foo", "in", durable="d")
+    leader.take()
+    return client
+
+
+@pytest.mark.spec("O1662")
+def test_move_closes_a_client_that_does_not_answer_and_its_preview_does_not(leader: Leader) -> None:
+    resume(leader, pingInterval=5, pingMaxOut=3)
+    send(leader, PLAN, **DURABLE)
+    assert reply(leader)["result"]["notes"] == ['client "me" does not respond, so the move closes its connection']
+    assert "me" in leader.store.state.clients
+    assert move(leader) == {"result": MOVED}
+    assert "me" not in leader.store.state.clients
+
+
+@pytest.mark.spec("O1662")
+@pytest.mark.parametrize("verb", [PLAN, MOVE])
+@pytest.mark.parametrize("has_pings", [False, True])
+def test_client_that_may_be_running_prevents_the_move(leader: Leader, verb: str, has_pings: bool) -> None:
+    client = resume(leader, pingInterval=5, pingMaxOut=3) if has_pings else resume(leader)
+    send(leader, verb, **DURABLE)
+    if has_pings:
+        (heartbeat,) = leader.take(client.heartbeat_inbox)
+        leader.feed(leader.message(heartbeat.reply, b"", ""))
+    assert "`stan-admin clients close`" in reply(leader)["error"]
+    assert "me" in leader.store.state.clients
+
+
+@pytest.mark.spec("O1662")
+def test_client_that_restarts_during_the_probe_is_not_closed(leader: Leader) -> None:
+    former = resume(leader, pingInterval=5, pingMaxOut=3)
+    send(leader, MOVE, **DURABLE)
+    leader.feed(former.close_bytes())
+    resume(leader, pingInterval=5, pingMaxOut=3)
+    leader.loop.move(DUPLICATE_PROBE_S)
+    assert "is online" in reply(leader)["error"]
+    assert "me" in leader.store.state.clients
+
+
+@pytest.mark.spec("O1663")
+@pytest.mark.parametrize("is_from_earlier_leader", [False, True])
+def test_paused_consumer_is_reported_until_it_is_deleted(
+    leader: Leader, bridge: Any, is_from_earlier_leader: bool
+) -> None:
+    if not is_from_earlier_leader:
+        leader.loop.move(CHECK_INTERVAL_S)
+    bridge.is_down = True
+    assert "error" in move(leader)
+    bridge.consumers["d"] = {"name": "d", "config": {"pause_until": PAUSED_UNTIL}}
+    bridge.is_down = False
+    leader.loop.move(CHECK_INTERVAL_S)
+    assert 'consumer "d" of stream "foo" paused' in bridge.leftovers.warnings["foo"]
+
+    del bridge.consumers["d"]
+    leader.loop.move(CHECK_INTERVAL_S)
+    assert bridge.leftovers.warnings == {}
+
+
 @pytest.mark.parametrize(("stays", "reason"), [(True, "is online"), (False, "was used in the meantime")])
 def test_durable_that_comes_online_is_not_marked(leader: Leader, bridge: Any, stays: bool, reason: str) -> None:
     send(leader, MOVE, **DURABLE)
