@@ -50,10 +50,13 @@ class MoveBack:
         """Clear the durable's mark and delete its consumer as previewed, unless its channel has left `owner`."""
         durable, options = self.durable, self.options
         request = MoveDurableBack(
-            channel=options.channel, id=durable.id, offline_since_ns=durable.offline_since_ns, force=options.force
+            channel=options.channel,
+            id=durable.id,
+            offline_since_ns=durable.offline_since_ns,
+            force=options.force,
+            delete=self.position.deletes,
+            consumer=options.consumer,
         )
-        if self.position.deletes:  # a leader of release 0.16.0 never says so, and would refuse these fields
-            request = request.model_copy(update={"delete": True, "consumer": options.consumer})
         result = await data.request(request, owner=owner)
         if result.was_moved:
             return result
@@ -82,11 +85,11 @@ def move_back(
     effect = _effect(durable, channel, position)
     if dry_run:
         _print_reset_hint(address, channel, durable, position)
-        finish_dry_run(effect, durable.document("refused") | position.document("marks"), as_json=as_json)
+        finish_dry_run(effect, durable.document("refused") | position.document(), as_json=as_json)
     owner = confirm_for(address, [(channel, durable)], options.owner, f"{effect}. Continue?", yes=yes)
 
     result = run_linked(address, lambda data: rollback.run(data, owner))
-    document = durable.document("refused", "moved_stream", "moved_consumer") | result.document("marks")
+    document = durable.document("refused", "moved_stream", "moved_consumer") | result.document()
     unmarked = "" if result.was_moved else "is not marked as moved. It "
     show_result(document, f"durable {quote(durable.durable)} {unmarked}{describe_position(result)}", as_json=as_json)
     _print_reset_hint(address, channel, durable, result)

@@ -84,7 +84,7 @@ class Move:
 
     async def run(self, data: DataLink, owner: str | None) -> ConsumerInfo:
         """Move the durable, however long that takes, unless its channel has left `owner`. Raises ServerError."""
-        request = MoveDurable(**self._fields(), poll=True, progress=True)
+        request = MoveDurable(**self._fields(), poll=True)
         result: ConsumerInfo = await request_to_end(data, request, owner)
         return result
 
@@ -115,7 +115,7 @@ def move_one(
     if dry_run:
         _print_usage(plan, plan)
         document = move.durable.document("refused") | plan.document(
-            "unique_name", "declarable", "compared", "marks", "has_headers"
+            "unique_name", "declarable", "compared", "has_headers"
         )
         if not plan.existed:  # an offline durable still counts pending messages that the channel has removed
             document["unacked"] = min(move.durable.unacked, plan.pending)
@@ -125,7 +125,7 @@ def move_one(
     owner = confirm_for(address, [(options.channel, move.durable)], options.owner, question, yes=yes)
     result = run_linked(address, lambda data: move.run(data, owner))
     _print_usage(result, plan)
-    show_result(result.document("declarable", "marks"), describe_consumer(result, plan), as_json=as_json)
+    show_result(result.document("declarable"), describe_consumer(result, plan), as_json=as_json)
 
 
 def _effect(move: Move, plan: ConsumerPlan) -> str:

@@ -213,7 +213,7 @@ async def _plan_moves(
 def _outcome(plan: ConsumerPlan, result: ConsumerInfo, words: tuple[str, str]) -> Outcome:
     """Describe a move or its preview. `words` are the results for a durable that moves, and for one that had moved."""
     is_unchanged = plan.was_moved and result.existed and not plan.recreated
-    fields = result.document("unique_name", "compared", "marks", "has_headers") | {"notes": plan.notes}
+    fields = result.document("unique_name", "compared", "has_headers") | {"notes": plan.notes}
     notes = (*plan.notes, *usage_notes(result, plan))
     word = words[1] if is_unchanged else words[0]
     return Outcome(word, describe_consumer(result, plan), fields, notes, is_quiet=is_unchanged and not result.given_up)
@@ -262,5 +262,5 @@ def move_many_back(
 def _back_outcome(address: ClusterAddress, result: str, rollback: MoveBack, position: ConsumerPosition) -> Outcome:
     detail = describe_position(position)
     if hint := reset_hint(address, rollback.options.channel, rollback.durable, position):
-        return Outcome(result, f"{detail}; {hint}", position.document("marks"), (RESET_CONDITION,))
-    return Outcome(result, detail, position.document("marks"))
+        return Outcome(result, f"{detail}; {hint}", position.document(), (RESET_CONDITION,))
+    return Outcome(result, detail, position.document())

@@ -138,7 +138,7 @@ async def test_durable_that_has_advanced_since_its_move_needs_a_decision(scene: 
     await scene.publish(5)
     await scene.use("d", 5, (1, 3))
     key = (await scene.moved("d", "--dry-run"))["id"]
-    first, second = await asyncio.gather(scene.request(id=key, keep=True), scene.request(id=key, keep=True, poll=False))
+    first, second = await asyncio.gather(scene.request(id=key), scene.request(id=key, poll=False))
     assert first["result"]["consumer"] == second["result"]["consumer"] == "d"
     assert await scene.drain("d") == [2, 4, 5]
     assert "its max_ack_pending is not 7" in await scene.refusal("d", "--max-ack-pending", "7")

@@ -90,7 +90,7 @@ async def move_unmarked(move: DurableMove) -> ConsumerPlan:
             offset=counterpart.offset,
             stream_time_ns=max(time_ns(before["state"]["last_ts"]), adopted_ns),
             accepted_to=max(differences.last, move.accepted_to()),
-            keeps_jobs=True,  # a leader of 0.16.0 would release jobs that are not finished
+            keeps_jobs=True,
         )
         counterpart.check_unchanged()
         await move.mark(mark)

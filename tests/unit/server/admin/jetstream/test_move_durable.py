@@ -42,7 +42,7 @@ def test_options_for_one_durable_are_refused_with_a_pattern(monkeypatch, words, 
 
 
 def test_request_is_repeated_until_it_has_a_result_and_its_progress_is_printed(capsys):
-    result = ConsumerInfo(consumer="d", stream="orders", next=1, marks=True)
+    result = ConsumerInfo(consumer="d", stream="orders", next=1)
     data = SimpleNamespace(request=AsyncMock(side_effect=[None, ComparisonProgress(done=1024, total=500_000), result]))
     assert asyncio.run(request_to_end(data, MoveDurable(channel="orders", id=1), None)) == result
     assert capsys.readouterr().err == "stan-admin: compared 1,024 of 500,000 messages with the stream\n"

@@ -249,7 +249,6 @@ def test_change_is_atomic_when_leadership_ends(leader, kind, is_connected, verb,
     ("fields", "error"),
     [
         ({"to": "soon", "value": 1}, 'to cannot be "soon", allowed: sequence'),
-        ({}, "to cannot be null, allowed: sequence"),
         ({"to": "sequence"}, "value cannot be null, allowed: a non-negative integer"),
         ({"to": "sequence", "value": -3}, "value cannot be -3, allowed: a non-negative integer"),
         ({"to": "sequence", "value": 12}, f"value cannot be 12, allowed: {SEQUENCES}"),

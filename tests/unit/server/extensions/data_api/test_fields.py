@@ -17,7 +17,7 @@ RELEASED = {
     "change.dead_letters.replay": {"channel": "foo", "last": 2},
     "change.durables.remove": {"channel": "foo", "id": 1},
     "change.durables.reset": {"channel": "foo", "id": 1, "to": "sequence", "value": 1},
-    "change.jetstream.move": {"channel": "foo", "id": 1, "keep": False},
+    "change.jetstream.move": {"channel": "foo", "id": 1, "progress": True},
     "change.messages.copy": {"channel": "foo", "target": "bar", "first": 1, "last": 2},
 }
 """Fields that `stan-admin` of the previous release sends, apart from `from`."""

@@ -33,7 +33,7 @@ from tests.support.leader.harness import Client, Leader, leading
 MOVE, PLAN = "change.jetstream.move", "read.jetstream.move"
 BACK, PLAN_BACK = "change.jetstream.back", "read.jetstream.consumer"
 DURABLE = {"channel": "foo", "id": 1}
-MOVED = {"consumer": "d", "stream": "foo", "next": 102, "marks": True}
+MOVED = {"consumer": "d", "stream": "foo", "next": 102}
 CREATION_S = 10
 TIME = "1970-01-01T00:00:01Z"
 
@@ -544,8 +544,8 @@ def test_displaced_message_must_be_given_up(leader: Leader, monkeypatch: pytest.
     assert move(leader, accept_loss=True)["result"] == MOVED
 
 
-def test_fields_that_the_previous_release_always_sends_are_ignored(leader: Leader) -> None:
-    assert move(leader, keep=True, accept_drops=True)["result"] == MOVED
+def test_field_that_the_previous_release_always_sends_is_ignored(leader: Leader) -> None:
+    assert move(leader, progress=True)["result"] == MOVED
 
 
 @pytest.mark.spec("O1287")
