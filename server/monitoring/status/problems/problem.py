@@ -4,7 +4,7 @@ from dataclasses import dataclass, field, replace
 from string.templatelib import Template
 from typing import Final
 
-from server.monitoring.commands import Command
+from server.monitoring.commands import QuotedCommand
 from server.monitoring.status.findings import Finding
 
 ERROR: Final = "error"
@@ -19,7 +19,7 @@ SERVER: Final = "this server"
 CLUSTER: Final = "cluster"
 
 type Advice = str | Template
-"""An advice that offers a `Command` is a template string, which keeps the command apart from the sentence."""
+"""An advice that offers a `QuotedCommand` is a template string, which keeps the command apart from the sentence."""
 
 
 @dataclass(frozen=True)
@@ -62,4 +62,4 @@ def _sentences(advice: Advice) -> str:
 
 def _commands(advice: Advice) -> list[str]:
     values = () if isinstance(advice, str) else advice.values
-    return [value for value in values if isinstance(value, Command)]
+    return [value for value in values if isinstance(value, QuotedCommand)]
