@@ -102,6 +102,7 @@ class Overview:
             "counted_since": _counted_since(internals),
             "leader_report_age_s": self._leader_report_age_s(internals),
             "report_ages_s": self._report_ages_s(),
+            "has_mirrors": bool(options.jetstream.mirror),
             **rates(before, now),
         }
 

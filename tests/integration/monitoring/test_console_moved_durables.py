@@ -10,7 +10,7 @@ from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring import browser
 from tests.support.monitoring.browser import Browser
-from tests.support.monitoring.console_page import FACTS, PATH, banner, rows
+from tests.support.monitoring.console_page import FACTS, PATH, ROWS, banner, rows
 from tests.support.monitoring.pages import fetch
 from tests.support.network.nats_process import NatsProcess
 from tests.support.servers.server_process import ServerProcess
@@ -76,6 +76,8 @@ async def test_moved_durable_is_a_problem_only_because_of_its_consumer(server):
         facts = await page.until(FACTS, lambda found: "State" in found)
         assert (facts["State"], facts["Moved to"], facts["Lag"]) == ("moved", "orders/invoices", "2")
         assert await page.run("backlog.querySelector('.key b').innerText") == "2"
+        assert await page.run("[pending, members, messages].filter((one) => one.checkVisibility()).length") == 0
+        await page.run("document.querySelector('.skip').click()")
 
         await client.nats.request("$JS.API.CONSUMER.DELETE.orders.invoices", b"")
         await check_consumers(server)
@@ -85,4 +87,17 @@ async def test_moved_durable_is_a_problem_only_because_of_its_consumer(server):
         await admin(*shlex.split(line)[1:], "--yes")
         await check_consumers(server)
         await banner(page, ("billing", "has not advanced"))
+        await check_unknown_lag(server, client, page)
         assert page.complaints == []
+
+
+async def check_unknown_lag(server, client, page):
+    """One consumer's lag is known, and the other's is not. So neither the channel's lag nor the total is known."""
+    await client.close_subscription(await client.subscribe("orders", durable_name="audit"))
+    assert (await client.publish("orders", b"order")).error == ""
+    await client.nats.request("$JS.API.CONSUMER.DELETE.orders.invoices", b"")
+    await check_consumers(server)
+    await page.run("location.hash = ''")
+    await page.until(ROWS.format("consumers"), lambda found: {row[4] for row in found} == {"1", "\u2013"})
+    assert (await rows(page, "channels", 1))[0][-1] == "\u2013"
+    await page.until("totals.innerText", lambda text: "Lag\n\u2013" in text)

@@ -67,6 +67,11 @@ class ClientScan extends Scan {
     this.note = ""
   }
 
+  clear() {
+    this.closed = []
+    super.clear()
+  }
+
   forgetRates() {
     this.closed = this.closed.map(clientWithoutRates)
     this.note = TOTALS_NOTE

@@ -118,42 +118,57 @@ function readNodes(event) {
 }
 
 class ClusterTables {
-  constructor() {
+  // `matcher()` returns a predicate that receives the channel, stream and type of a mirror or source.
+  // `onPoll` is called when a poll has read the list of those.
+  constructor({ matcher, onPoll }) {
+    this.matcher = matcher
+    this.onPoll = onPoll
     this.nodes = new Table(byId("nodes"), NODE_COLUMNS, { sort: 0 })
     this.copies = new Table(byId("copies"), COPY_COLUMNS, { sort: 5 })
     this.moves = new Table(byId("moves"), MOVE_COLUMNS, { sort: 0 })
     this.oldestReportAt = Infinity
-    this.worstCopies = [] // an event lists only these, with the stopped and lagging ones first
-    this.omittedCopies = 0
-    this.polledCopies = []
-    this.copiesByKey = new Map()
-    this.matches = () => true
+    this.hasMirrors = false // whether the configuration has any
+    this.clear()
     this.feed = new Feed("mirrors and sources")
     this.poller = new Poller(this.feed, () => this.pollCopies())
   }
 
-  // Returns the stream to which a channel's publishers have moved, or "".
-  switchedTo(channel) {
+  // Discards the mirrors and sources.
+  clear() {
+    this.worstCopies = [] // an event lists only these, with the stopped and lagging ones first
+    this.omittedCopies = null // until a leader has reported
+    this.polledCopies = []
+    this.copiesByKey = new Map()
+  }
+
+  // Returns how many mirrors and sources the page lacks, or null if that is unknown.
+  missingCopies() {
+    if (this.omittedCopies === null) return null
+    return Math.max(this.worstCopies.length + this.omittedCopies - this.copiesByKey.size, 0)
+  }
+
+  // Returns a text that says where a channel's publishers have moved, or "" if they are known not to have moved.
+  switchNote(channel) {
     const copy = this.copiesByKey.get(`${channel} from`) ?? this.copiesByKey.get(`${channel} to`)
-    return copy?.phase ? copy.stream : ""
+    if (copy) return copy.phase ? `switched to stream ${copy.stream}` : ""
+    return this.hasMirrors && this.missingCopies() !== 0 ? "unknown whether switched" : ""
   }
 
   async pollCopies() {
     if (!this.omittedCopies) return void (this.polledCopies = [])
     this.polledCopies = await this.poller.read(fetchFromLeader, "console/copies")
-    this.showCopies()
+    this.onPoll()
   }
 
-  // `matches` receives a row's channel, stream and type.
-  showCopies(matches = this.matches) {
-    this.matches = matches
+  showCopies() {
+    const matches = this.matcher()
     const all = this.copiesByKey = new Map()
     for (const one of [...this.worstCopies, ...(this.omittedCopies ? this.polledCopies : [])]) {
       const key = `${one.channel} ${one.direction}`
       if (!all.has(key)) all.set(key, { ...one, key, rank: all.size })
     }
     const found = [...all.values()].filter((one) => matches(one.channel, one.stream, copyType(one)))
-    const omitted = Math.max(this.worstCopies.length + this.omittedCopies - all.size, 0)
+    const omitted = this.missingCopies()
     this.copies.show(found)
     byId("copies").hidden = !found.length && !omitted
     showOmitted(byId("copies"), omitted)
@@ -163,6 +178,7 @@ class ClusterTables {
     const nodes = readNodes(event)
     this.nodes.show(nodes)
     this.oldestReportAt = Date.now() - 1000 * Math.max(...nodes.map((one) => one.reportAgeS))
+    this.hasMirrors = event.has_mirrors
     if (!hasFindings(event)) return // the last rows remain, and their stamps mark them as old
     this.worstCopies = event.copies
     this.omittedCopies = event.copies_omitted

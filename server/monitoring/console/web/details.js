@@ -1,6 +1,7 @@
 // The view of one channel or consumer. The URL's fragment selects it, so that links and the Back button work.
 
 const PAGE_MESSAGES = 10
+const MOVED_NOTE = "Only JetStream knows this consumer's workers and pending messages."
 
 const CLIENT_COLUMN = { title: "Client", kind: "name", text: (one) => one.client, sortKey: (one) => one.client }
 const MEMBER_COLUMNS = [
@@ -82,9 +83,17 @@ class Details {
     byId("details-title").focus()
   }
 
+  // Discards what the view has read, and reads it again.
+  forget() {
+    this.watch.open(this.watch.query)
+    this.browser.forget()
+    if (this.query.channel) this.show({})
+  }
+
   update(reply) {
     this.show(reply)
     if (this.isConsumer) this.backlog.add(reply)
+    if (reply.consumer?.moved_to) return
     if (reply.consumer) this.oldestMessage.follow(reply.consumer)
     else if (!this.isConsumer && reply.limits && !this.browser.isOpen) loadMessagePlace(this.browser)
   }
@@ -106,8 +115,11 @@ class Details {
     }
     const isFollower = consumer?.member_count && consumer.no_progress_s === null
     const note = isFollower ? "The leader's rates, ages and deliveries are unavailable." : ""
-    setText(byId("details-note"), error ?? note)
-    const stream = reply.limits && clusterTables.switchedTo(channel)
+    const isMoved = Boolean(consumer?.moved_to)
+    setText(byId("details-note"), error ?? (isMoved ? MOVED_NOTE : note))
+    byId("holding").hidden = !consumer || isMoved
+    byId("messages").hidden = isMoved
+    const publishers = reply.limits && clusterTables.switchNote(channel)
     const facts = Object.entries({
       ...(consumer && {
         State: stateName({ state: stateKey(activity), clients: consumer.members }),
@@ -118,7 +130,7 @@ class Details {
         "No ack for": duration(consumer.no_progress_s || null),
         Lag: integer(consumer.lag),
       }),
-      ...(stream && { Publishers: switchNote(stream) }),
+      ...(publishers && { Publishers: publishers }),
       ...(reply.limits && channelFacts(reply)),
     })
     const entry = ([name, value]) => [createElement("dt", "", name), createElement("dd", "", value)]
@@ -127,9 +139,10 @@ class Details {
       this[list].show(consumer?.[list] ?? [])
       showOmitted(byId(list), consumer ? consumer[total] - consumer[list].length : 0)
     }
+    this.browser.setStored(reply)
+
     // Nothing points to the messages of a late or unresponsive consumer, so there is no reason to offer to skip them.
     const offersSkip = consumer && activity.state !== "late_acks" && !activity.unresponsive_client
     this.browser.setPending(offersSkip ? consumer.pending : [])
-    this.browser.setStored(reply)
   }
 }

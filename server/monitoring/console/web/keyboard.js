@@ -16,7 +16,7 @@ function focusFirstRow(section) {
 // Focuses the search field of the current view. Following the link would replace the place in the URL.
 function skipToSearch(event) {
   event.preventDefault()
-  const fields = ["search", "contains", "start"].map(byId)
+  const fields = ["search", "contains", "start", "details-title"].map(byId) // a moved durable's view has no field
   fields.find((field) => field.offsetParent).focus()
 }
 

@@ -18,7 +18,7 @@ const onSelect = (name) => {
 }
 const banner = new Banner()
 const details = new Details(() => showPlace())
-const clusterTables = new ClusterTables()
+const clusterTables = new ClusterTables({ matcher: rowMatcher, onPoll: showChannels })
 const disk = new Disk()
 const tables = {
   channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3 }),
@@ -69,6 +69,7 @@ function addStamps() {
 function forgetEvents() {
   overview.forgetRates()
   setText(byId("consumers-note"), givenUpNote(null))
+  details.watch.forgetId() // a restarted server can give it to another consumer, and answer before the next event
 }
 
 // The previous leader's rates no longer apply, and a request that waits for it may never be answered.
@@ -87,9 +88,14 @@ function matcher() {
   return (...names) => names.some((name) => printable(name).toLowerCase().includes(part))
 }
 
-function showChannels() {
+// Returns a predicate for rows whose first name is a channel's. A channel's view lists only its own rows.
+function rowMatcher() {
   const viewed = details.query.channel
-  const matches = viewed ? (channel) => channel === viewed : matcher()
+  return viewed ? (channel) => channel === viewed : matcher()
+}
+
+function showChannels() {
+  const matches = rowMatcher()
   const consumers = []
   const found = []
   for (const channel of channels.known.values()) {
@@ -97,9 +103,10 @@ function showChannels() {
     for (const one of matching) consumers.push(one)
     if (matching.length || matches(channel.name)) found.push(channel)
   }
-  clusterTables.showCopies(matches)
+  clusterTables.showCopies()
   tables.channels.show(found)
   tables.consumers.show(consumers)
+  showSummary()
 }
 
 // Returns the total lag and lost messages of all consumers, regardless of the search filter.
@@ -113,6 +120,7 @@ function showClients() {
   const matches = matcher()
   tables.clients.show(clients.items().filter((one) => matches(one.id)))
   setText(byId("clients-note"), overview.isServing ? clients.note : "Publish rates are unavailable.")
+  showSummary()
 }
 
 // Another filter makes other lists, which start at their first pages.
@@ -134,18 +142,36 @@ function find() {
   announceTimer = setTimeout(announceResults, ANNOUNCE_MS)
 }
 
-// Updates the result counts. Screen readers announce them, so this is debounced and runs only after a search.
-// It repeats until the lists are complete, because the filter can come from the URL before any data.
-function announceResults() {
-  const counts = [["channel", tables.channels], ["consumer", tables.consumers], ["client", tables.clients]]
-  const isLoading = !channels.round || !clients.round
-  const text = isLoading ? "Loading…" : counts.map(([noun, table]) => plural(table.items.length, noun)).join(", ")
+function isLoading() {
+  return !channels.round || !clients.round
+}
+
+// Counts the rows that match the filter. It runs whenever they change.
+function showSummary() {
+  const lists = [["channel", tables.channels], ["consumer", tables.consumers], ["client", tables.clients]]
+  const counts = lists.map(([noun, table]) => plural(table.items.length, noun))
+  const copies = clusterTables.copies.items.length
+  if (copies) counts.unshift(copies === 1 ? "1 mirror or source" : `${integer(copies)} mirrors and sources`)
+  const text = isLoading() ? "Loading…" : counts.join(", ")
   setText(byId("found"), search.value.trim() ? text : "")
-  if (isLoading) announceTimer = setTimeout(announceResults, ANNOUNCE_MS)
+}
+
+// Screen readers announce the summary only after a search, because it can change with every poll.
+// This repeats until the lists are complete, because the filter can come from the URL before any data.
+function announceResults() {
+  setText(byId("announcement"), byId("found").textContent)
+  if (isLoading()) announceTimer = setTimeout(announceResults, ANNOUNCE_MS)
+}
+
+// Another server ID means a restart, after which the same IDs and sequences can belong to other data.
+function forgetServer() {
+  for (const part of [clusterTables, channels, clients, traffic]) part.clear()
+  details.forget()
+  disk.poller.restart()
 }
 
 function handleEvent(event) {
-  if (serverId && serverId !== event.server_id) for (const scan of [channels, clients]) scan.clear()
+  if (serverId && serverId !== event.server_id) forgetServer()
   serverId = event.server_id
   if (!live.isConnected) overview.loadHistory()
   live.show(event)
@@ -155,6 +181,7 @@ function handleEvent(event) {
   overview.show(totals, sums())
   banner.show(event, live.findings.readAt)
   clusterTables.show(event)
+  showSummary()
   setText(byId("consumers-note"), givenUpNote(overview.countedSince))
   live.draw()
 }
@@ -212,6 +239,7 @@ async function stayConnected() {
 
 search.addEventListener("input", changeFilter)
 search.value = place.get("filter")
+showSummary()
 announceResults()
 startKeyboard()
 keepScrollPosition()

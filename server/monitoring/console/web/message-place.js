@@ -11,7 +11,7 @@ function isChannelView(channel) {
 // Returns the position as `MessageBrowser.load` takes it. A mistyped number is left out.
 function readMessagePlace() {
   const contains = place.get("contains")
-  const number = (name) => (/^\d{1,20}$/.test(place.get(name)) ? { [name]: place.get(name) } : null)
+  const number = (name) => (/^\d+$/.test(place.get(name)) ? { [name]: place.get(name) } : null)
   if (contains && contains === history.state?.contains) return { contains, ...number("seq") }
   return number("seq") ?? number("time_ms") ?? {}
 }

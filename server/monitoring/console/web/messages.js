@@ -55,6 +55,13 @@ class MessageBrowser {
     this.draw()
   }
 
+  // Discards the messages and the search, because their sequences may now belong to other messages.
+  // The next poll of the view loads the list again.
+  forget() {
+    if (this.search) this.setPlace({})
+    this.clear(this.channel, this.count)
+  }
+
   // Shows a place. `seq` or `time_ms` is where the list starts, and without either it follows the newest messages.
   // With `contains`, it lists the matches of that text, from `seq` or from the oldest message.
   async load(place) {
@@ -88,7 +95,7 @@ class MessageBrowser {
   goTo(text) {
     const time = parseTime(text)
     if (!text || text === "now") return this.submit({})
-    if (/^[\d,]+$/.test(text)) return this.submit({ seq: text.replaceAll(",", "") })
+    if (/^(\d+|\d{1,3}(,\d{3})+)$/.test(text)) return this.submit({ seq: text.replaceAll(",", "") })
     if (!Number.isNaN(time)) return this.submit({ time_ms: Math.max(time, 0) })
     return this.remark(`"${text}" is not a valid time. Enter a sequence, or ${TIME_FORMS}.`)
   }
@@ -96,15 +103,12 @@ class MessageBrowser {
   // Receives each poll of the channel's details, and updates a list that they show to be out of date.
   setStored({ id, first_seq: first, last_seq: last, msgs }) {
     const isRecreated = id && this.channelId && id !== this.channelId
+    if (isRecreated) this.forget()
     this.channelId = id ?? this.channelId
     if (last === undefined) {
       this.hasFailed = true // the channel may have been deleted, and may be recreated with other messages
     } else {
       this.stored = { first: msgs ? first : last + 1, last }
-    }
-    if (isRecreated && this.isOpen) {
-      this.setPage([])
-      this.load(this.search ? {} : this.place)
     }
     if (!this.isOpen || this.isBusy) return
     if (!this.search && this.isOutdated()) this.reload()

@@ -2,11 +2,12 @@
 
 const RESTORE_MS = 10000
 
-// Returns to the saved position whenever the page grows, until it has its former height or the user acts.
+// Returns to the saved position whenever the page resizes, until it has its former height or the user acts.
+// A taller page may still shrink, which would move the position.
 function restoreScrolling({ top, height }) {
   const observer = new ResizeObserver(() => {
     scrollTo(0, top)
-    if (document.body.offsetHeight >= height) observer.disconnect()
+    if (document.body.offsetHeight === height) observer.disconnect()
   })
   const stop = () => observer.disconnect()
   observer.observe(document.body)

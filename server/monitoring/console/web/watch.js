@@ -19,6 +19,11 @@ class ViewWatch {
     this.poller.restart()
   }
 
+  // The next poll finds the consumer by its names, if those are known.
+  forgetId() {
+    if ("name" in this.query) delete this.query.consumer
+  }
+
   async poll() {
     const reply = await this.poller.read(fetchFromLeader, `console/details?${new URLSearchParams(this.query)}`)
     this.feed.check()
@@ -26,7 +31,7 @@ class ViewWatch {
     // The ID is the cheaper key, but a consumer that is recreated keeps only its names.
     const { consumer } = reply
     if (consumer) Object.assign(this.query, consumer.names, { consumer: consumer.id })
-    else if ("name" in this.query) delete this.query.consumer
+    else this.forgetId()
     this.reply = reply
     this.onReply(reply)
   }
