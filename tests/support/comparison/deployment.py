@@ -33,7 +33,9 @@ RAFT_TIMEOUTS: Final = """cluster {
 }"""
 """Timeouts with which a busy machine causes no election, and an idle cluster uses little CPU."""
 
-RELOAD_RESULT: Final = re.compile(r'Reloaded:|Reload: work queue "(?P<queue>\w+)" has \d+ unfinished')
+RELOAD_RESULT: Final = re.compile(
+    r'Reloaded:|Reload: work queue "(?P<queue>\w+)" has \d+ unfinished job\(s\), which the new (?P<setting>\w+)'
+)
 
 CLOCK_CHANNEL: Final = "clock"
 CLOCK_AGE_MS: Final = 1100
@@ -85,6 +87,8 @@ class Deployment:
         self._lost: Server | None = None
         self.rejected: set[str] = set()
         """The work queues whose new limits a node has rejected in the latest action."""
+        self._last_keep_for: dict[str, tuple[str, ...]] = {}
+        """For each channel, the last `keep_for` in the configuration that was not empty."""
         self.servers = [
             Server(name, build, self._data / (name if topology is Topology.CLUSTER else "shared"))
             for name in NODE_IDS[topology]
@@ -156,19 +160,24 @@ class Deployment:
     # ---- the actions
 
     def _reload(self, settings: Mapping[str, Settings]) -> None:
-        """Reload all nodes. If one rejects a queue's limit, raise that limit as the error advises, and start again."""
+        """Reload all nodes. If one rejects a queue's setting, correct that as the error advises, and start again."""
         self._configure(settings)
         for server in (*self.followers, self.leader):
-            queue = self._reload_node(server)
-            if queue in self.rejected:
-                raise NotServingError(f"node {server.name} rejects the raised limit of {queue} too")
-            if queue:
-                self.rejected.add(queue)
-                self._reload({**settings, queue: replace(settings[queue], max_msgs=max(LIMITS))})
-                return
+            result = self._reload_node(server)
+            if not (queue := result["queue"]):
+                continue
+            if result["setting"] == "keep_for":
+                corrected = replace(settings[queue], keep_for=self._last_keep_for[queue])
+            else:
+                corrected = replace(settings[queue], max_msgs=max(LIMITS))
+            if corrected == settings[queue]:
+                raise NotServingError(f"node {server.name} rejects the corrected {result['setting']} of {queue} too")
+            self.rejected.add(queue)
+            self._reload({**settings, queue: corrected})
+            return
 
-    def _reload_node(self, server: Server) -> str:
-        """Return the work queue for whose jobs the node rejects the reload, or "" if it succeeds."""
+    def _reload_node(self, server: Server) -> re.Match[str]:
+        """Return the reload's result, which names a `queue` and its `setting` if the node has rejected it."""
         mark = server.mark()
 
         def results() -> list[re.Match[str]]:
@@ -176,7 +185,7 @@ class Deployment:
 
         os.kill(server.pid, signal.SIGHUP)
         self.wait(lambda: bool(results()), f"node {server.name} reloads")
-        return results()[0]["queue"] or ""
+        return results()[0]
 
     def _restart_in_turn(self, settings: Mapping[str, Settings]) -> None:
         self._configure(settings)
@@ -249,6 +258,7 @@ class Deployment:
     # ---- the processes
 
     def _configure(self, settings: Mapping[str, Settings]) -> None:
+        self._last_keep_for |= {channel: values.keep_for for channel, values in settings.items() if values.keep_for}
         entries = [f"{channel}: {values}" for channel, values in settings.items()]
         entries.append(f'{CLOCK_CHANNEL}: {{ max_age: "{CLOCK_AGE_MS}ms" }}')
         channels = "\n".join(entries)

@@ -92,6 +92,38 @@ def test_change_excuses_only_its_kind_of_difference_from_an_earlier_release(
     assert verdict.has_failed is not is_intended
 
 
+LISTING = Settings(2, refuse_when_full=True, keep_for=("audit",))
+UNLISTED = Settings(2, refuse_when_full=True)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "held", "is_intended"),
+    [
+        (LISTING, UNLISTED, {1, 2}, True),
+        (LISTING, UNLISTED, set(), False),  # a rejection excuses no missing message
+        (LISTING, Settings(2, refuse_when_full=True, keep_for=("d:mail",)), {1, 2}, False),
+        (LISTING, Settings(2), {1, 2}, False),
+        (UNLISTED, UNLISTED, {1, 2}, False),
+    ],
+)
+def test_rejected_reload_is_intended_only_if_it_empties_keep_for(old, new, held, is_intended) -> None:
+    plan = Plan(Topology.STANDALONE, {"jobs": old}, (PUBLISH, Step(Action.RELOAD, settings={"jobs": new})))
+    rejected = Observation(2, frozenset(held), is_rejected=True)
+    verdict = judge(plan, outcome(holds(1, 2), holds(2, 2)), outcome(holds(1, 2), rejected), "0.17.0")
+    assert verdict.has_failed is not is_intended
+
+
+@pytest.mark.parametrize(
+    ("new", "first_in_release", "is_intended"), [(UNLISTED, 3, True), (UNLISTED, 1, False), (LISTING, 3, False)]
+)
+def test_refusal_is_intended_only_if_a_start_has_kept_the_jobs_of_keep_for(new, first_in_release, is_intended) -> None:
+    restart = Step(Action.ROLLING_RESTART, settings={"jobs": new})
+    plan = Plan(Topology.STANDALONE, {"jobs": LISTING}, (PUBLISH, restart, PUBLISH))
+    release = outcome(holds(1, 2), holds(first_in_release, 2), holds(3, 4))
+    candidate = outcome(holds(1, 2), holds(1, 2), holds(1, 2))
+    assert judge(plan, release, candidate, "0.17.0").has_failed is not is_intended
+
+
 def test_every_intended_difference_is_in_the_changelog() -> None:
     changelog = " ".join((REPOSITORY / "CHANGELOG.md").read_text().split())
     assert [change.changelog for change in intended.CHANGES if change.changelog not in changelog] == []
