@@ -28,7 +28,7 @@ class LossWatch:
         self._updates.start(INTERVAL_S)
 
     def on_leadership_gained(self) -> None:
-        """Run the first update at once: it records the baseline, and messages lost before it are not reported."""
+        """Run the first update at once: what a mirror or source loses before it is not reported."""
         self._updates.wake()
 
     async def stop(self) -> None:
