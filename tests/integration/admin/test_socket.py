@@ -88,6 +88,12 @@ def fill(url, cluster_id="test-cluster"):
     asyncio.run(run())
 
 
+async def publish_more(url):
+    async with await RawClient.connect(url, "till") as client:
+        for _ in range(3):
+            assert not (await client.publish("orders", b"more tea")).error
+
+
 def at(server, line, **variables):
     return in_process(*line.split(), "--server", f"local://{server.pid}", **variables)
 
@@ -143,8 +149,13 @@ def test_commands_without_a_server_take_no_address():
 
 @pytest.mark.spec("O1193")
 def test_status_of_a_standalone_server_says_that_its_watch_has_just_begun():
+    async def subscribe_to_idle_channel(url):
+        async with await RawClient.connect(url, "idle") as client:
+            await client.subscribe("idle", durable_name="audit")
+
     with ServerProcess() as server:
-        assert kinds(at(server, "status --json").document[0]) == []
+        asyncio.run(subscribe_to_idle_channel(server.url))
+        assert kinds(at(server, "status --json").document[0]) == [], "a consumer without a backlog cannot be stuck"
         fill(server.url)
         assert kinds(at(server, "status --json").document[0]) == ["unchecked"]
         assert server.stop() == SIGTERM_STATUS
@@ -157,20 +168,28 @@ def test_status_of_a_standalone_server_says_that_its_watch_has_just_begun():
 
 @pytest.mark.spec("O1193")
 def test_first_status_reports_the_losses_since_the_start_but_not_earlier_ones(tmp_path):
-    async def overflow(url):
-        async with await RawClient.connect(url, "till") as client:
-            for _ in range(3):
-                assert not (await client.publish("orders", b"more tea")).error
-
     with ServerProcess(directory=tmp_path, options=("-max_msgs", "1")) as server:
         fill(server.url)
-        asyncio.run(overflow(server.url))
+        asyncio.run(publish_more(server.url))
         done = at(server, "status --fail-on-error --json")
         assert (done.status, "lost" in kinds(json.loads(done.out)[0])) == (1, True), done
         assert server.stop() == SIGTERM_STATUS
 
     with ServerProcess(directory=tmp_path, options=("-max_msgs", "1")) as server:
-        assert at(server, "status --fail-on-error").status == 0
+        assert "lost" not in kinds(at(server, "status --json").document[0])
+
+
+@pytest.mark.spec("O350")
+@pytest.mark.parametrize("limit", [("-max_age", "1ms"), ("-max_msgs", "1")], ids=["max_age", "max_msgs"])
+def test_backlog_that_a_start_removes_is_an_error(tmp_path, limit):
+    with ServerProcess(directory=tmp_path) as server:
+        fill(server.url)
+        asyncio.run(publish_more(server.url))
+        assert server.stop() == SIGTERM_STATUS
+
+    with ServerProcess(directory=tmp_path, options=limit, monitoring=True) as server:
+        wait_until(lambda: "lost" in kinds(at(server, "status --json").document[0]), "the report of the loss")
+        assert at(server, "status --fail-on-error").status == 1
 
 
 @pytest.mark.spec("O1102", "O1193")
@@ -188,15 +207,18 @@ def test_first_status_reports_an_expired_certificate_of_an_outgoing_connection(t
         assert kinds(at(server, "status --json").document[0]) == ["certificate_expiring"]
 
 
-@pytest.mark.spec("O1193")
+@pytest.mark.spec("O1193", "O1126")
 def test_status_works_on_an_ft_standby(tmp_path):
     with NatsProcess() as nats:
-        options = {"directory": tmp_path, "nats_url": nats.url, "options": ("-ft_group", "pair")}
+        options = {"directory": tmp_path, "nats_url": nats.url, "options": ("-ft_group", "pair"), "monitoring": True}
         with ServerProcess(**options) as active, ServerProcess(**options).spawned() as standby:
             standby.wait_for_log("Starting in standby mode")
             assert at(active, "status --json").document[0]["role"] == "ft_active"
             wait_until(lambda: at(standby, "status").status == 0, "the standby has heard the active server")
-            assert at(standby, "status --fail-on-error").status == 0
+            alone = at(standby, "status --fail-on-error")
+            assert (alone.status, "Query the active server" in alone.out) == (1, True), alone
+            both = in_process("status", "--fail-on-error", "-m", active.monitoring_url, "-m", standby.monitoring_url)
+            assert both.status == 0, both
             assert at(standby, "status --json").document[0]["role"] == "ft_standby"
             assert "is an FT standby" in at(standby, "messages ls orders").err
 

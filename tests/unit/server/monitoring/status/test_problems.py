@@ -190,6 +190,14 @@ def test_problems_are_capped_per_kind_and_the_omitted_ones_counted():
     assert (len(problems) <= PROBLEMS_MAX, omitted) == (True, 100 - len(problems))
 
 
+@pytest.mark.spec("O1126")
+def test_warnings_do_not_push_an_unknown_check_out_of_the_list(monkeypatch):
+    monkeypatch.setattr("server.monitoring.status.problems.listing.PROBLEMS_MAX", 2)
+    losses = [RecentLoss("dead_letters", str(number), "me", 1) for number in range(3)]
+    problems, _ = find_problems(Facts(own=A, leader=LeaderFacts(losses=losses, problem_count=3), is_watch_new=True))
+    assert [one.severity for one in problems] == ["warning", "unknown"]
+
+
 @pytest.mark.parametrize("text", STARTING)
 def test_starting_mirror_is_reported_as_unchecked(text):
     (problem,), _ = find_problems(
