@@ -157,7 +157,7 @@ started with still take precedence. The log reports the result:
 
 - `Reloaded: …` lists the changes that were applied.
 - `Reload: changes that need a restart are ignored: …` lists the changes that were not applied.
-- `Reload: …` at level `[ERR]` means that a file is invalid and that no setting has changed.
+- `Reload: …` at level `[ERR]` gives the reason why the reload has failed.
 
 `-sl reload` waits up to 60 seconds for the result, and prints its errors and warnings. It exits with 1 if a file or a
 certificate is rejected, a certificate is outside its validity, the next start would fail, or no result arrives.
@@ -166,7 +166,10 @@ of that change, and so does `stan-admin status`. If `systemctl reload` fails, th
 The command needs the server's local socket, so run it on Linux, in the server's container, as the server's user
 or as root. Without that socket, it only sends SIGHUP, says so, and exits with 0.
 
-A reload is rejected if it adds an unknown key to `store_limits`, because a mistyped limit can remove messages.
+A reload changes nothing if a file is invalid, or if it adds an unknown key to `store_limits`, because a mistyped limit
+can remove messages. The embedded NATS server keeps its settings and certificates if the new ones would deny this server
+its login or its subjects. A reload also makes [the checks of `-t`](../operate/configure.md#what-the-check-covers),
+except for the encryption key. If only those fail, **the changes still apply**, so you can always revoke a user.
 
 With an external NATS server, log levels and limits are reloaded, but credentials are not.
 """
@@ -180,11 +183,11 @@ _RELOAD_TEXTS: Final[Mapping[str, str]] = {
         "node"
     ),
     NATS_SERVER: "Applied by the embedded NATS server. If it cannot reload a setting, the log gives the reason",
-    RESTART: "Ignored until the next restart",
+    RESTART: "Ignored until the next restart, as is `max_payload`",
 }
 
 _SETTINGS: Final = {
-    "nats_settings": "all keys in the list above and the options that set them",
+    "nats_settings": "all keys in the list above except `max_payload`, and the options that set them",
     "demands_login": "whether authentication is required",
 }
 """Descriptions for the settings that have no user-visible name."""
@@ -222,7 +225,7 @@ def page(child_keys: Iterable[str] = file_keys.CHILD_KEYS) -> str:
 def effect_of_reload(name: str) -> tuple[str, str]:
     """Return how a reload handles a change to this `Options` field, and the name that log messages use for it."""
     old = Options.model_construct()
-    new = old.model_copy(update={name: object()})
+    new = old.model_copy(update={name: {"changed": object()}})
     steps = plan(old, new)
     if steps.ignored:
         return RESTART, next(iter(steps.ignored))

@@ -85,7 +85,8 @@ class SharedDirectory:
         stages.check(stage, event, self.path)
         return stage
 
-    def stage(self) -> DirectoryStage:
+    def stage(self, *, opens_store: bool = True) -> DirectoryStage:
+        """Return the directory's stage. Without `opens_store`, any store counts as having the cluster's data."""
         record = self.read_record()
         if record is not None and not record.is_committed:
             record = None
@@ -105,10 +106,11 @@ class SharedDirectory:
         needed = (
             name for name in (FOREIGN_FILE, CLIENTS_FILE) if record.stamps.get(ascii(name), (0,))[0] > EMPTY_BYTES
         )
+        has_received_data = has_store and (not opens_store or self._has_received_data())
         facts = DirectoryFacts(
             has_original=bool(files),
             is_imported=not record.is_restored,
-            has_data=record.is_restored or (has_store and self._has_received_data()),
+            has_data=record.is_restored or has_received_data,
             original_has_written=any(self._is_changed(record, name, path) for name, path in files.items()),
             is_original_whole=all(_has_records(self.path / name) for name in needed),
         )

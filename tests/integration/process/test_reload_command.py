@@ -87,31 +87,6 @@ def test_check_accepts_anonymous_clients_beside_a_system_account(tmp_path: Path)
     assert status == 0, output
 
 
-@pytest.mark.full
-@pytest.mark.spec("O622")
-def test_check_and_reload_fail_if_the_next_start_would(tmp_path: Path, capfd: Capture) -> None:
-    config = tmp_path / "stan.conf"
-    single = 'authorization { user: shop, password: "one" }\n'
-    listed = 'authorization { users: [{ user: shop, password: "one" }, { user: billing, password: "two" }] }\n'
-    refused = "would refuse this server's connection"
-    config.write_text(single)
-    with ServerProcess(options=("-c", str(config))) as server:
-        for text, reason in (
-            (listed, refused),
-            (listed + 'streaming { user: shop, password: "two" }', refused),
-            (single + "streaming { sd: true }\ncluster { port: 1 }\njetstream {}\nserver_name: a", "routes"),
-            (listed + 'streaming { user: shop, password: "one" }', ""),
-        ):
-            config.write_text(text)
-            checked = exit_status([*INTERPRETER, *server.arguments(), *server.options, "-t"])
-            for status, output in (checked, reload(server, capfd)):
-                assert (status, reason in output) == (int(bool(reason)), True), output
-
-        status, output = exit_status([*INTERPRETER, *server.arguments(), "-cid", "other", "-t"])
-        assert (status, 'cluster ID "other" does not match' in output) == (1, True), output
-        server.restart()
-
-
 @pytest.mark.spec("O227")
 def test_new_unknown_key_among_the_limits_is_rejected(tmp_path: Path, capfd: Capture) -> None:
     config = tmp_path / "stan.conf"

@@ -48,12 +48,11 @@ def test_config_check_detects_settings_that_nats_server_rejects_only_at_startup(
 
 @pytest.mark.spec("O622")
 @pytest.mark.parametrize("keys", ['credentials: "{}"', 'nkey_seed_file: "{}"', 'tls {{ client_ca: "{}" }}'])
-def test_missing_tls_and_credential_files_cause_only_a_warning(
+def test_missing_tls_and_credential_files_are_an_error(
     keys: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """Deployment pipelines often check a configuration without having its secrets."""
     missing = tmp_path / "missing"
-    assert check(f"streaming {{ {keys.format(missing)} }}", tmp_path) == 0
+    assert check(f"streaming {{ {keys.format(missing)} }}", tmp_path) == 1
     assert f'"{missing}" cannot be read' in capfd.readouterr().err
 
 
@@ -104,12 +103,12 @@ def test_archive_script_without_its_interpreter_causes_only_a_warning(
 
 @pytest.mark.spec("O1170")
 @pytest.mark.parametrize(
-    ("store", "compress", "has_zstd", "warnings"),
+    ("store", "compress", "has_zstd", "status"),
     [("file", True, False, 1), ("file", True, True, 0), ("file", False, False, 0), ("memory", True, False, 0)],
 )
 @pytest.mark.parametrize("directory", ["new", "original"])
-def test_compression_without_zstd_causes_a_warning(
-    store, compress, has_zstd, warnings, directory, tmp_path, capfd, monkeypatch
+def test_compression_without_zstd_is_an_error(
+    store, compress, has_zstd, status, directory, tmp_path, capfd, monkeypatch
 ):
     OriginalStore(tmp_path / "original").channel("foo").slice(1, seqs=range(1, 4))
     if not has_zstd:
@@ -117,8 +116,8 @@ def test_compression_without_zstd_causes_a_warning(
         monkeypatch.setattr(compression, "import_module", lambda _name: __import__("missing_zstd"))
 
     text = f'streaming {{ store: {store}, dir: "{tmp_path / directory}", file {{ compress: {compress} }} }}'
-    assert check(text, tmp_path) == 0
-    assert capfd.readouterr().err.count("would not start on this machine: compressed messages need") == warnings
+    assert check(text, tmp_path) == status
+    assert capfd.readouterr().err.count("compressed messages need") == status
 
 
 @pytest.mark.spec("O681")

@@ -133,7 +133,7 @@ def test_reload_with_equal_options_changes_nothing() -> None:
         ("nats_debug", True, (True, False, True)),
         ("nats_trace", True, (True, False, True)),
         ("limits", StoreLimits(max_msgs=5), (False, True, False)),
-        ("nats_settings", {"max_payload": 5000}, (False, False, True)),
+        ("nats_settings", {"max_connections": 5000}, (False, False, True)),
         ("nats_settings", {"cluster": {"port": 1}}, (False, False, True)),
     ],
 )
@@ -161,6 +161,17 @@ def test_settings_that_need_a_restart_are_reported_and_left_unchanged(fields: di
     steps = plan(options(), options(**fields, stan_debug=True))
     assert name in steps.ignored
     assert steps.options == options(stan_debug=True)
+
+
+@pytest.mark.spec("O227")
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [({}, {"max_payload": 5000}), ({"max_payload": 5000}, {}), ({"max_payload": 5000}, {"max_payload": 6000})],
+)
+def test_max_payload_needs_a_restart_but_other_nats_settings_apply(old: dict[str, int], new: dict[str, int]) -> None:
+    steps = plan(options(nats_settings=old), options(nats_settings=new | {"max_connections": 9}))
+    assert steps.ignored == {"max_payload": new.get("max_payload")}
+    assert steps.options.nats_settings == old | {"max_connections": 9}
 
 
 @pytest.mark.spec("O227", "O467")

@@ -24,7 +24,7 @@ from server.nats.address import Login, parse
 from server.nats.dial import DialError, Security, dial
 from server.nats.embedded import supervisor
 from server.nats.embedded.binary import find
-from server.nats.embedded.command import ChildConfig, max_pending
+from server.nats.embedded.command import ChildConfig
 from server.nats.embedded.starting import keep_private, write_private
 from server.nats.embedded.supervisor import (
     DELAY_MAX_NS,
@@ -87,11 +87,6 @@ def private_temp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder.mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(folder))
     return folder
-
-
-@pytest.fixture
-def small_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(max_pending, "__defaults__", (8 << 20,))
 
 
 @pytest_asyncio.fixture
@@ -448,21 +443,6 @@ async def test_reload_keeps_random_ports_and_survives_invalid_settings(watched: 
     assert dialled.info["max_payload"] == 3_000_000
     await dialled.close()
     assert (watched.supervisor.port, watched.supervisor.http_port) == (port, http_port)
-
-
-@pytest.mark.spec("O227", "O882")
-@pytest.mark.asyncio
-@pytest.mark.usefixtures("small_memory_budget")
-async def test_max_payload_is_reloaded_although_the_default_max_pending_depends_on_it(watched: Watched) -> None:
-    child = watched.supervisor
-    for mib in (5, 1, 8):
-        assert await child.reload(CONFIG._replace(settings={"max_payload": mib << 20})) == ""
-        async with await RawNats.connect(child.url) as client:
-            assert client.server_info["max_payload"] == mib << 20
-    assert len([text for level, text in watched.lines if level == "WRN" and "max_pending stays at 8 MiB" in text]) == 2
-
-    assert "max_pending" in await child.reload(CONFIG._replace(settings={"max_payload": (8 << 20) + 1}))
-    assert "MaxPending" in await child.reload(CONFIG._replace(settings={"max_pending": 9 << 20}))
 
 
 @pytest.mark.spec("O227")
