@@ -1,5 +1,7 @@
 """The data API's requests that check and finish a migration to JetStream. Field names are JSON keys. Pure."""
 
+from pydantic import Field
+
 from server.protocol.data_api import Flag, Number, Reply, Request, Text
 
 
@@ -68,6 +70,24 @@ class ReadMigration(Request[MigrationPage]):
     after_durable: Number = 0
 
 
+class Reservation(Reply):
+    """What a handover takes from one of JetStream's storage limits, in bytes."""
+
+    limit: str
+    """An opaque name. The streams that have the same one share the limit."""
+    free: int
+    """An upper bound of what is unreserved before any handover."""
+    needed: int
+    """A lower bound of what this stream reserves in addition. It is negative if the stream shrinks."""
+
+
+def unreservable_text(max_bytes: int) -> str:
+    return (
+        f"JetStream cannot reserve {max_bytes} bytes for the stream: repeat the command with a lower"
+        " --max-bytes, which also applies to the streams that are done, or raise JetStream's storage limit"
+    )
+
+
 class StreamHandover(Reply):
     """The settings with which a channel's stream is handed over. A size of 0 means no limit."""
 
@@ -81,10 +101,14 @@ class StreamHandover(Reply):
     """Whether an earlier request has already given the stream these settings."""
     is_foreign: bool = False
     """Whether the stream is left alone, because the channel was never mirrored to it."""
+    reservations: list[Reservation] = Field(default_factory=list)
+    """In a preview, the storage limits that the server knows. The caller adds up the needs of its streams."""
+    knows_storage: bool = False
+    """Whether `reservations` has every limit that applies, with exact numbers."""
 
 
 class PlanHandover(Request[StreamHandover]):
-    """Previews a `HandOverStream` request with the same fields. It cannot tell whether JetStream has the storage."""
+    """Previews a `HandOverStream` request with the same fields."""
 
     verb = "read.jetstream.finish"
     channel: Text

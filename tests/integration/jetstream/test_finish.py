@@ -43,7 +43,7 @@ def test_streams_get_the_limits_that_jetstream_can_reserve(tmp_path: Path) -> No
         update(app, "a", allow_rollup_hdrs=True)
         assert "allow_rollup_hdrs" in finish(app, status=1)
         update(app, "a", allow_rollup_hdrs=False)
-        finish(app, "--dry-run")
+        assert "cannot check whether JetStream can reserve" in finish(app, "--dry-run")  # NATS is external
         assert config_of(app, "small")["max_bytes"] == -1
 
         assert "lower --max-bytes" in finish(app, status=1)  # JetStream has 200 MB
@@ -62,6 +62,38 @@ def test_streams_get_the_limits_that_jetstream_can_reserve(tmp_path: Path) -> No
         move(app, "b", "--back")
         assert app.publish("b", "3") == ""
         assert "max_bytes is 1500" in app.settled("b", 3)["warning"]
+
+
+@pytest.mark.spec("O660", "O1642")
+@pytest.mark.parametrize(
+    "nats_settings",
+    [
+        pytest.param("jetstream { max_file_store: 25MB }", id="server"),
+        pytest.param(
+            "accounts { A { jetstream { max_file: 25MB }, users: [{user: a, password: a}] } }\nno_auth_user: a",
+            id="account",
+        ),
+    ],
+)
+def test_dry_run_refuses_the_streams_that_jetstream_cannot_reserve(tmp_path: Path, nats_settings: str) -> None:
+    path = tmp_path / "stan.conf"
+    options = configure(path, [], jetstream='mirror: [">"]', streaming="store_limits { max_bytes: 10MB }")
+    path.write_text(f"{path.read_text()}\n{nats_settings}")
+    with ServerProcess(store="FILE", options=options) as server:
+        app, names = Application(server.url), ("a", "b", "c")
+        for name in names:
+            mirror(app, name)
+        move(app, *names)
+
+        predicted = finish(app, "--dry-run", status=1)
+        assert "2 would be handed over, 1 refused" in predicted
+        assert ("cannot check" in predicted) == ("accounts" in nats_settings)
+        assert "2 handed over, 1 refused" in finish(app, status=1)
+
+        # The last stream fits only after the others have shrunk.
+        finish(app, "--max-bytes", "9MB", "--dry-run", status=1)
+        assert "3 would be handed over" in finish(app, "--max-bytes", "8MB", "--dry-run")
+        assert "3 handed over" in finish(app, "--max-bytes", "8MB")
 
 
 @pytest.mark.spec("O1643", "O1644")
