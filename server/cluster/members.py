@@ -21,9 +21,8 @@ from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.step_down import StepDown
-from server.config.cluster import ClusterOptions
+from server.config.cluster import is_node_id
 from server.config.units import quote
-from server.errors import OptionError
 from server.protocol.local_socket import NO_LEADER, encode_reply
 
 logger = logging.getLogger(__name__)
@@ -168,11 +167,3 @@ def peers_reply(leader_id: str, statistics: NodeStatistics, *, allows_changes: b
         rows.append({"node_id": node_id, "state": state, "lag": lag})
     refusal = {} if allows_changes else {"refuses_changes": True}
     return json.dumps({"leader": leader_id, "term": statistics.term, "members": rows, **refusal}).encode()
-
-
-def is_node_id(text: str) -> bool:
-    """Return whether an ID that was received from the network is a valid, non-empty value for --cluster_node_id."""
-    try:
-        return ClusterOptions(node_id=text).node_id != ""
-    except OptionError:
-        return False

@@ -93,9 +93,6 @@ def handlers(port: BrokerPort) -> Handlers:
         start = request.first if request.first > 1 else first  # a missing start is reported, but 1 means the oldest
         Republisher(port, running, channel, start, last, request.target, done).start()
 
-    def check(request: CheckRepublish, done: Respond[str]) -> None:
-        done(_copy_refusal(port, request.target) or _copy_shortage(port, request))
-
     def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:
         channel = port.admin.channel(request.channel)
         last = _last(channel, request.last)
@@ -132,7 +129,7 @@ def handlers(port: BrokerPort) -> Handlers:
     port.shell.at_end(end)
     return {
         RepublishMessages: copy,
-        CheckRepublish: check,
+        CheckRepublish: partial(_check_copy, port),
         ReplayDeadLetters: replay,
         ProbeTarget: partial(_probe, port),
         ReadDeadLetterSettings: settings,
@@ -174,10 +171,18 @@ def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish
     return text and f"{text}: enlarge the volume, or copy fewer messages"
 
 
-def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
+def _check_copy(port: BrokerPort, request: CheckRepublish, done: Respond[str]) -> None:
+    if text := _copy_refusal(port, request.target) or _copy_shortage(port, request):
+        done(text)
+    else:
+        _probe(port, request, done)
+
+
+def _probe(port: BrokerPort, request: ProbeTarget | CheckRepublish, done: Respond[str]) -> None:
     async def run() -> None:
         refusal = port.write_refusal(request.target)
-        text = refusal.text if refusal else await port.destinations.unreachable_reason(request.target)
+        text = refusal.text if refusal else port.storage_refusal(request.target)
+        text = text or await port.destinations.unreachable_reason(request.target)
         done(_with_way_out(text, request.target))
 
     _check_name(port, request.target)

@@ -118,7 +118,10 @@ def test_dry_runs_of_cluster_commands_leave_the_membership_unchanged(nodes):
     for command in ("remove", "transfer"):
         refused = cluster(nodes, command, "typo", "--dry-run", how=in_process)
         assert refused == (1, "", f'stan-admin: {name} has no member "typo"; its members are a, b, c\n')
-    assert cluster(nodes, "transfer", "--dry-run", "--json", how=in_process).document["from"] in "abc"
+    transfer = cluster(nodes, "transfer", "--dry-run", "--json", how=in_process)
+    assert (transfer.document["from"] in "abc", "cannot check" in transfer.err) == (True, True)
+    for words in (["--dry-run"], []):
+        assert cluster(nodes, "add", "x" * 300, *words, how=in_process).status == 1
     assert set(members(nodes)) == {"a", "b", "c"}
 
 
@@ -161,6 +164,13 @@ def test_misspelt_node_ids_are_reported_in_text_json_and_exit_status(nodes):
     assert (done.status, json.loads(done.out)) == (3, {"added": "typo", "changed": True, "state": "unreachable"})
     done = cluster(nodes, "add", "typo", how=in_process)
     assert (done.status, done.out.endswith("run stan-admin cluster remove typo\n")) == (3, True)
+
+    # With two such members, the quorum needs every real node.
+    assert cluster(nodes, "add", "typo2", how=in_process).status == 3
+    for word in ("--dry-run", "--yes"):
+        assert cluster(nodes, "remove", nodes.followers()[0].node_id, word, how=in_process).status == 1
+    assert 'whether node "d" is running' in cluster(nodes, "add", "d", "--dry-run", how=in_process).err
+    assert cluster(nodes, "remove", "typo2", "--yes", how=in_process).status == 0
     assert cluster(nodes, "remove", "typo", "--yes", how=in_process) == (0, 'node "typo" was removed\n', "")
 
 

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from server.admin.messages.stored import UNCHECKED_TEXT
 from server.protocol.dead_letter import DeadLetter
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import Done, Terminal, in_process
@@ -74,7 +75,9 @@ def test_dry_runs_print_their_effect_and_change_nothing(server):
         ),
     ):
         done = run(server, f"{line} --dry-run")
-        assert (done.status, done.out.splitlines()[-1], done.err) == (0, f"{effect}. Dry run: nothing was changed.", "")
+        assert (done.status, done.out.splitlines()[-1]) == (0, f"{effect}. Dry run: nothing was changed.")
+        republishes = line.startswith(("messages copy", "dead-letters"))
+        assert done.err == (f"stan-admin: the dry run cannot check {UNCHECKED_TEXT}\n" if republishes else "")
         assert run(server, f"{line} --dry-run --yes --json").document == document
     for line, error in (
         ("clients close nobody", 'client "nobody" is not connected'),
@@ -148,6 +151,24 @@ async def test_dry_run_of_a_replay_reports_a_message_that_is_not_a_dead_letter(s
         assert (await client.publish_nowait("plain", b"x")).error == ""
     done = await asyncio.to_thread(run, server, "dead-letters replay plain --dry-run")
     assert (done.status, "message 1, which is not a dead letter" in done.err) == (1, True)
+
+
+@pytest.mark.spec("O660")
+def test_dry_runs_of_a_copy_and_a_replay_fail_if_the_target_cannot_be_created():
+    with ServerProcess(options=("-allow_data_requests", "-max_channels", "2")) as server:
+        publish(server, "a", 1)
+        assert "the dry run cannot check" in run(server, "messages copy a b --dry-run").err
+        publish(server, "c", 1)  # there is room for it, because the dry run has not created its target
+
+        for line, reason in (
+            ("messages copy a b", "too many channels"),
+            ("messages copy a C", "different cases not allowed"),
+            ("dead-letters replay a", "too many channels"),
+        ):
+            for done in (run(server, f"{line} --dry-run"), run(server, line)):
+                assert (done.status, reason in done.err) == (1, True), done
+        for line in ("messages copy a c", "messages copy a b --from 5"):
+            assert run(server, f"{line} --dry-run").status == run(server, line).status == 0
 
 
 @pytest.mark.spec("O662")

@@ -104,7 +104,9 @@ def test_dead_letters_replay_and_copy_work_across_cluster_groups(app: Applicatio
         assert (moved.status, warning in moved.err) == (0, True), moved.err
     letters = [one.data.decode() for one in asyncio.run(ignore_until_dead())]
     assert sorted(letters) == ["1", "2"]
-    assert app.admin("messages", "copy", "orders", "copied", "--yes").status == 0
+    for word in ("--dry-run", "--yes"):
+        assert app.admin("messages", "copy", "orders", "_STAN.outbox.us.copied", word).status == 1
+        assert app.admin("messages", "copy", "orders", "copied", word).status == 0
     assert json.loads(app.admin("dead-letters", "replay", "dead.orders", "--dry-run", "--json").out)["sent_back"] == 2
     assert json.loads(app.admin("dead-letters", "replay", "dead.orders", "--json").out) == {"sent_back": 2}
     wait_until(lambda: not stored(app, "_STAN.outbox.eu.orders"), "an empty outbox", timeout_s=TIMEOUT_S)

@@ -9,8 +9,8 @@ import pytest
 import pytest_asyncio
 
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
-from server.cluster.members import is_node_id, peers_reply
-from server.config.cluster import ClusterOptions
+from server.cluster.members import peers_reply
+from server.config.cluster import ClusterOptions, is_node_id
 from tests.support.clocks.moved_loop import MovedLoop
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.raw_nats import NoRespondersError, RawNats

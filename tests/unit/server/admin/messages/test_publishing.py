@@ -5,6 +5,9 @@ import pytest
 from server.admin.messages import publishing
 from tests.support.commands.admin_process import in_process
 
+UNCHECKED = (
+    "stan-admin: the dry run cannot check whether the server accepts the messages, because it does not connect\n"
+)
 LISTING = "".join(f'{{"sequence": {sequence}, "encoding": "text", "data": ""}}\n' for sequence in (5, 8, 11))
 
 
@@ -12,7 +15,9 @@ LISTING = "".join(f'{{"sequence": {sequence}, "encoding": "text", "data": ""}}\n
 def dry_run(tmp_path):
     def run(text, *options):
         (path := tmp_path / "input").write_text(text)
-        return in_process("messages", "publish", "foo", str(path), "--dry-run", *options)
+        done = in_process("messages", "publish", "foo", str(path), "--dry-run", *options)
+        assert done.err.endswith(UNCHECKED) == (done.status == 0)
+        return done._replace(err=done.err.removesuffix(UNCHECKED))
 
     return run
 

@@ -16,7 +16,10 @@ from server.config.encryption import EncryptionOptions
 from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
+from server.storage.backup.create import Notes, current_timestamp, write_backup
 from server.storage.backup.reencryption import compact_directory, reencrypt, reencrypt_database
+from server.storage.backup.restore import restore
+from server.storage.directory.location import find_data_paths
 from server.storage.opening import NodeStorage, open_data
 from server.storage.streams.encryption import reencrypt_streams
 from store.encryption.ciphers import Cipher
@@ -163,8 +166,24 @@ def test_rewrite_by_root_keeps_the_owner_and_mode(
     assert foreign.stat().st_uid == 0
 
 
+@pytest.mark.spec("O660")
+def test_dry_run_of_a_restore_needs_the_key(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
+    data = opened(loop, tmp_path / "data", "k")
+    fill(data)
+    data.close()
+    file, target = tmp_path / "backup", tmp_path / "restored"
+    paths = find_data_paths(tmp_path / "data")
+    write_backup(paths.store, paths, file, Notes(created=current_timestamp()))
+
+    for wrong in (None, operator_key(b"wrong")):
+        with pytest.raises(EncryptionKeyError):
+            restore(file, target, None, wrong, dry_run=True)
+    assert restore(file, target, None, operator_key(), dry_run=True).messages > 0
+    assert not target.exists()
+
+
 @pytest.mark.slow
-def test_unused_database_and_decryption_of_a_clustered_one_are_refused() -> None:
+def test_unused_database_wrong_key_and_decryption_of_a_clustered_one_are_refused() -> None:
     source = created("postgres")
     options = SqlOptions(driver="postgres", source=SecretStr(source))
     with pytest.raises(DataError, match="has not been used by this server yet: start the server on it"):
@@ -180,6 +199,9 @@ def test_unused_database_and_decryption_of_a_clustered_one_are_refused() -> None
         connection.execute("UPDATE ServerInfo SET proto=%s", (info.SerializeToString(),))
     database.close()
     assert reencrypt_database(options, operator_key()).cipher == "AES"
+    with pytest.raises(EncryptionKeyError):
+        reencrypt_database(options, operator_key(b"wrong"), dry_run=True)
+    reencrypt_database(options, operator_key(), dry_run=True)
     with pytest.raises(DataError, match="belongs to a clustered node, whose log is also encrypted"):
         reencrypt_database(options, operator_key(must_encrypt=False))
 
