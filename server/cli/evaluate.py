@@ -101,6 +101,7 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
         raise OptionError(files.misplaced, option="jetstream")
     try:
         value_warnings += typed_values.check({target: values.by_target[target] for target in values.positions})
+        value_warnings += tuple(typed_values.check_nats_secrets(files.nats.child))
         value_warnings += tolerated.remove_unusable(values.by_target)
         evaluation = _build_options(values, files, flags, given, environ)
         return replace(evaluation, warnings=(*value_warnings, *evaluation.warnings))

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from server.config.file_keys import CHANNELS_TARGET
+from server.config.nats_tree import JETSTREAM_KEY_NAMES, JETSTREAM_OLD_KEY_NAMES
 from server.config.pasted_text import literal_warnings, odd_character, reject_odd_characters
 from server.config.targets import (
     CHILD_PREFIX,
@@ -55,10 +56,47 @@ They only cause a warning, because existing servers may be running with them.
 _URLS: Final = ("nats_urls", "jetstream.url", ROUTES_TARGET, LISTEN_TARGET)
 """The names of the settings whose values are URLs. The credentials, up to the last `@`, may contain any character."""
 
+_SECRETS: Final = ("login.password", "login.token", "encryption.key", "sql.source", *_URLS)
+_NATS_SECRETS: Final = (
+    "pass", "password", "token", "routes", "url", "urls", *JETSTREAM_KEY_NAMES, *JETSTREAM_OLD_KEY_NAMES,
+)  # fmt: skip
+"""The keys of the NATS settings, at any depth, whose values are or may contain secrets."""
+
+_VARIABLE_IN_SECRET: Final = re.compile(
+    r"""
+    \$\{\w+[}:] | \$\(\w+\)
+    # A password may contain a dollar sign, so $NAME must be the whole value, or a whole part of a URL or data source.
+    | (?:^|[:=]|//) \$[A-Za-z_]\w* (?:$|[@&\s])
+    """,
+    re.VERBOSE,
+)
+
 
 def check(values: Mapping[str, object]) -> tuple[str, ...]:
     """Return warnings about copy-and-paste and shell mistakes in option values. Raises OptionError for fatal ones."""
     return tuple(text for target, value in values.items() for text in _check_value(target, value))
+
+
+def check_nats_secrets(value: object, path: tuple[str, ...] = ()) -> Iterator[str]:
+    """Yield a warning for each secret with an unexpanded variable in `value`, the NATS settings below `path`."""
+    if isinstance(value, Mapping):
+        for key, inner in value.items():
+            yield from check_nats_secrets(inner, (*path, key))
+    elif isinstance(value, list):
+        for item in value:
+            yield from check_nats_secrets(item, path)
+    elif isinstance(value, str) and path[-1].lower() in _NATS_SECRETS:
+        yield from _secret_warnings(value, ".".join(path))
+
+
+def _secret_warnings(text: str, name: str) -> Iterator[str]:
+    """Warn of an unexpanded variable without showing any of `text`, which may be a real secret after all."""
+    if not _VARIABLE_IN_SECRET.search(text):
+        return
+    advice = "In a configuration file, write the whole value as $NAME, without quotes or braces"
+    if name.lower().endswith(JETSTREAM_KEY_NAMES):  # --encryption_key ends like one of them
+        advice += ". If data is already encrypted, rotate the key, with the literal text as the old key"
+    yield f"Option {name} seems to contain a variable that was not expanded, so its text is the secret. {advice}"
 
 
 def _check_value(target: str, value: object) -> Iterator[str]:
@@ -76,6 +114,9 @@ def _check_value(target: str, value: object) -> Iterator[str]:
 
 
 def _check_string(target: str, text: str, name: str) -> Iterator[str]:
+    if target in _SECRETS:
+        yield from _secret_warnings(text, name)
+
     if target.startswith(_FREE_FORM):
         # Newlines around a SQL data source are stripped before use, so they need no warning.
         if odd_character(text.strip("\r\n") if target == "sql.source" else text):

@@ -115,3 +115,46 @@ def test_trailing_newline_in_the_sql_source_causes_no_warning() -> None:
     assert evaluated(*words, "dbname=nss password='x y'\n").warnings == ()
     (warning,) = evaluated(*words, "dbname=nss\u200b\n").warnings
     assert warning.startswith("Option --sql_source has an invisible character")
+
+
+@pytest.mark.spec("O19")
+@pytest.mark.parametrize("value", ["${HIDDEN}", "$HIDDEN", "$(HIDDEN)", "hidden-${HIDDEN}"])
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        ('streaming { encryption_key: "%s" }', "--encryption_key"),
+        ('streaming { username: a, password: "%s" }', "--pass"),
+        ('streaming { token: "%s" }', "--auth"),
+        ('streaming { ns: "nats://a:%s@localhost" }', "--nats_server"),
+        ('streaming { store: SQL, sql { driver: postgres, source: "password=%s dbname=a" } }', "--sql_source"),
+        ('authorization { user: a, password: "%s" }', "authorization.password"),
+        ('authorization { TOKEN: "%s" }', "authorization.TOKEN"),
+        ('accounts { A { users: [{user: a, pass: "%s"}] } }', "accounts.A.users.pass"),
+        ('cluster { port: 6222, routes: ["nats://a:%s@localhost:6223"] }', "cluster.routes"),
+        ('jetstream { store_dir: streams, key: "%s" }', "jetstream.key"),
+    ],
+)
+def test_unexpanded_variable_in_a_secret_causes_a_warning_without_the_value(
+    tmp_path: Path, text: str, name: str, value: str
+) -> None:
+    (tmp_path / "c").write_text(text % value)
+    warnings = evaluated("-c", str(tmp_path / "c")).warnings
+    assert [warning.split()[1] for warning in warnings if "not expanded" in warning] == [name]
+    assert "hidden" not in str(warnings).lower()
+
+
+@pytest.mark.spec("O19")
+@pytest.mark.parametrize("option", ["--encryption_key", "--pass", "--auth", "--routes"])
+def test_unexpanded_variable_in_a_secret_on_the_command_line_causes_a_warning(option: str) -> None:
+    value = "nats://a:$(HIDDEN)@localhost:6223" if option == "--routes" else "$(HIDDEN)"
+    warnings = evaluated("--cluster", "nats://localhost:6222", option, value).warnings
+    assert [warning.split()[1] for warning in warnings if "not expanded" in warning] == [option]
+    assert "HIDDEN" not in str(warnings)
+
+
+@pytest.mark.spec("O19")
+@pytest.mark.parametrize("password", ["pa$$word", "cost$DEAR", "$2a$11$ABCDEFGHIJKLMNOPQRSTUV", "$x!7", "a$"])
+def test_dollar_sign_in_a_password_or_a_subject_causes_no_warning(tmp_path: Path, password: str) -> None:
+    user = f'{{user: a, password: "{password}", permissions: {{publish: ["$SYS", ">"]}}}}'
+    (tmp_path / "c").write_text(f"authorization {{ users: [{user}] }}")
+    assert evaluated("-c", str(tmp_path / "c"), "--user", "a", "--pass", password).warnings == ()
