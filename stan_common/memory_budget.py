@@ -22,8 +22,8 @@ LIMIT_VARIABLE: Final = "NATS_STREAMING_MEMORY_LIMIT"
 IDLE_BYTES: Final = 56 * MIB
 """The memory that the server and the embedded nats-server need before they buffer anything."""
 
-LIMIT_MIN_BYTES: Final = 72 * MIB
-"""The lowest limit under which the server is known to carry light traffic."""
+LIMIT_MIN_BYTES: Final = 100 * MIB
+"""The documented minimum. It is enough for messages of 1 MB, for 300 clients, or for encryption with TLS (O881)."""
 
 BUDGET_MAX_BYTES: Final = 1024 * MIB - IDLE_BYTES
 """The budget at which the buffers have their full sizes."""

@@ -65,7 +65,7 @@ def completed(mode: str, **options: object) -> int:
 
 @pytest.mark.spec("O880", "O881")
 @on_all_targets
-@pytest.mark.parametrize(("mib", "is_checked"), [(72, False), (80, True)])
+@pytest.mark.parametrize(("mib", "is_checked"), [(100, False), (108, True)])
 def test_smallest_container_handles_2000_messages_of_1_kb_per_second(image: str, mib: int, is_checked: bool) -> None:
     """The limits are the manual's minimum, without and with the room that it gives for the health check."""
     with limited(mib, image=image) as server:
@@ -107,7 +107,7 @@ def test_encryption_and_many_channels_within_100_mib_and_the_room_for_a_health_c
 @pytest.mark.spec("O884")
 def test_a_limit_that_cannot_work_is_reported() -> None:
     with limited(32, "--env", "NATS_STREAMING_MEMORY_LIMIT=much") as server:
-        server.wait_log("the memory limit of 32 MiB is too low, and the server may be killed: it needs 72 MiB")
+        server.wait_log("the memory limit of 32 MiB is too low, and the server may be killed: it needs 100 MiB")
         assert 'ignoring NATS_STREAMING_MEMORY_LIMIT="much"' in log_of(server.name)
         # The kernel may kill the server at any moment, and podman fails to remove a container that is just exiting.
         run("podman", "kill", server.name, check=False)

@@ -1,16 +1,19 @@
 """Runs the server and its embedded NATS server under a memory limit that a cgroup enforces."""
 
 import asyncio
+import os
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 
 import pytest
+import trustme
 
 from server.protocol import stan_pb2 as pb
 from stan_common.memory_budget import LIMIT_MIN_BYTES, LIMIT_VARIABLE, MIB
 from tests.support.clients.raw_client import RawClient
 from tests.support.disks.hosts import Host, create_image, missing_prerequisite, running_host
 from tests.support.effort import sized
+from tests.support.network.certificates import write_authority, write_certificate
 from tests.support.network.ports import HOST, free_port
 from tests.support.servers.server_process import INTERPRETER, ServerProcess
 
@@ -60,6 +63,50 @@ async def test_server_that_was_killed_without_a_limit_recovers_under_the_minimum
         async with await RawClient.connect(server.url, "reader") as client:
             newest = await (await client.subscribe("orders", start=pb.LastReceived)).next()
         assert (newest.sequence, newest.data) == (COUNT, PAYLOAD)
+    assert not was_killed(host)
+
+
+async def relay(url: str, payload: bytes, *, count: int, clients: int = 1, window: int = 1) -> None:
+    """Publish to a new channel, `window` messages at a time, and let each of the clients read all of them."""
+    channel = f"size-{len(payload)}"
+    async with AsyncExitStack() as stack:
+        connected = [
+            await stack.enter_async_context(await RawClient.connect(url, f"client-{number}"))
+            for number in range(clients)
+        ]
+        for _ in range(count // window):
+            async with asyncio.timeout(DEADLINE_S):
+                acks = await asyncio.gather(*(connected[0].publish_nowait(channel, payload) for _ in range(window)))
+            assert not any(ack.error for ack in acks)
+
+        subscriptions = [await client.subscribe(channel, start=pb.First) for client in connected]
+        for subscription in subscriptions:
+            await subscription.wait_count(count, timeout_s=DEADLINE_S)
+
+
+@pytest.mark.spec("O881")
+@pytest.mark.parametrize("host", [LIMIT_MIN_BYTES], indirect=True)
+async def test_minimum_is_enough_for_many_clients_and_for_large_messages(host):
+    with limited(host) as server:
+        await relay(server.url, os.urandom(200), count=20_000, window=500)  # fills the caches
+        await relay(server.url, os.urandom(1000), count=20, clients=300)
+        await relay(server.url, os.urandom(1_000_000), count=60)
+    assert not was_killed(host)
+
+
+@pytest.mark.spec("O881")
+@pytest.mark.parametrize("host", [LIMIT_MIN_BYTES], indirect=True)
+async def test_minimum_is_enough_for_encryption_and_tls(host, tmp_path):
+    authority = trustme.CA()
+    files = write_certificate(authority, tmp_path, "server", HOST)
+    config = tmp_path / "tls.conf"
+    config.write_text(f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}" }}\nallow_non_tls: true')
+
+    server = limited(host)
+    server.options = ("-c", str(config), "-tls_client_cacert", write_authority(authority, tmp_path / "ca.crt"))
+    server.options += ("-encrypt", "-encryption_key", "key")
+    with server:
+        await relay(server.url, bytes(1000), count=100)
     assert not was_killed(host)
 
 
