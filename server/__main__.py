@@ -5,4 +5,5 @@ import sys
 from server.cli.main import main
 
 if __name__ == "__main__":
+    sys.set_lazy_imports("normal")  # see `nats_streaming_commands`
     sys.exit(main())
