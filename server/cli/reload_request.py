@@ -3,6 +3,7 @@
 The request replaces SIGHUP. A signal carries no identity, so its result could not be told from that of another reload.
 """
 
+import errno
 import http.client
 import json
 import os
@@ -37,6 +38,8 @@ def request_reload(pid: int) -> ReloadResult | None:
     except TimeoutError:
         return _unknown(f"the server has not answered within {TIMEOUT_S:g} s, and may still reload")
     except (OSError, http.client.HTTPException) as error:
+        if isinstance(error, OSError) and error.errno in (errno.ECONNRESET, errno.EPIPE):
+            return None  # on a Unix socket, these mean that the server has closed it without reading the request
         return _unknown(f"the connection to the server failed ({error})")
 
     if response.status != HTTPStatus.OK:

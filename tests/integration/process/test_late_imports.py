@@ -4,6 +4,7 @@ import asyncio
 import os
 import resource
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +20,7 @@ from tests.support.disks.volumes import LOW_SPACE, volume
 from tests.support.monitoring.pages import fetch
 from tests.support.network.nats_process import NatsProcess
 from tests.support.servers.processes import wait_until
-from tests.support.servers.server_process import READY_TEXT, SIGTERM_STATUS, ServerProcess
+from tests.support.servers.server_process import INTERPRETER, READY_TEXT, SIGTERM_STATUS, ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 
 RECORDING = """
@@ -55,6 +56,7 @@ sys.exit(main(sys.argv[1:]))
 COMMAND = (sys.executable, "-c", RECORDING)
 """A new interpreter, because the tests' forked servers inherit all modules."""
 
+ROOT = Path(__file__).parents[3]
 IS_RECORDING = "recording imports"
 TIMEOUT_S = 30
 
@@ -191,3 +193,33 @@ def test_first_local_data_request_can_be_repeated_after_a_failed_import() -> Non
         assert failed.status == 1
         assert "Too many open files" in failed.err
         assert stan_admin(*purge).status == 0
+
+
+@pytest.mark.spec("O1236", "O1541")
+def test_reload_takes_effect_after_the_installation_is_deleted(tmp_path: Path) -> None:
+    installation = tmp_path / "installation"
+    installation.symlink_to(ROOT)
+    config = tmp_path / "stan.conf"
+    config.write_text("streaming { store_limits { max_msgs: 10 } }")
+    command = ("env", f"PYTHONPATH={installation}", sys.executable, "-P", "-m", "server")
+
+    with ServerProcess(command=command, options=("-c", str(config))) as server:
+        installation.unlink()
+        config.write_text("streaming { store_limits { max_msgs: 20 } }")
+        reload = (*INTERPRETER, "-sl", f"reload={server.pid}")
+        done = subprocess.run(reload, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
+        assert "sent SIGHUP" in done.stderr
+        server.wait_for_log("Reloaded: limits")
+
+
+@pytest.mark.spec("O887")
+@pytest.mark.parametrize(
+    "program",
+    [
+        pytest.param(("-c", "import nats_streaming_commands as commands; commands.server()"), id="installed"),
+        pytest.param(("-m", "server"), id="module", marks=pytest.mark.full),
+    ],
+)
+def test_server_ignores_an_inherited_mode_of_lazy_imports(program: tuple[str, ...]) -> None:
+    with ServerProcess(command=("env", "PYTHON_LAZY_IMPORTS=all", sys.executable, *program)) as server:
+        assert not publish(server)
