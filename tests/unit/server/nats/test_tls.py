@@ -18,6 +18,7 @@ from server.config.client_tls import ClientTls
 from server.errors import OptionError
 from server.nats import tls
 from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
+from stan_common.tls import system_context
 from tests.support.network.certificates import CertificateFiles, write_authority, write_certificate
 
 NAME = "nats.example"
@@ -159,6 +160,36 @@ def test_directories_of_cas_apply_beside_the_file(pki: Pki, tmp_path: Path, monk
         shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
     monkeypatch.setenv("SSL_CERT_DIR", f"{tmp_path}/missing:{directory}")
     shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
+
+
+@pytest.mark.spec("O631")
+@pytest.mark.parametrize("is_named_by_variable", [False, True])
+def test_ca_in_a_directory_is_trusted_whatever_its_name(
+    pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_named_by_variable: bool
+) -> None:
+    (tmp_path / "..data").mkdir()  # as in a volume that Kubernetes mounts
+    shutil.copy(pki.ca, tmp_path / "..data" / "company")
+    (tmp_path / "company").symlink_to("..data/company")
+    (tmp_path / "0123abcd.0").symlink_to("deleted.pem")
+    (tmp_path / "README").write_text("-----BEGIN CERTIFICATE-----\nnone\n-----END CERTIFICATE-----\n")
+    os.mkfifo(tmp_path / "pipe")
+
+    monkeypatch.setenv("SSL_CERT_FILE", pki.other_ca)
+    monkeypatch.setenv("SSL_CERT_DIR", f"{tmp_path}/missing:{tmp_path}" if is_named_by_variable else "")
+    monkeypatch.setattr("stan_common.tls.CA_DIRECTORIES", () if is_named_by_variable else (str(tmp_path),))
+    shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
+
+
+def test_cas_with_a_hashed_link_are_not_loaded_in_advance(
+    pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Parsing all of the system's CAs is slow, so a copy in a bundle beside them is skipped too."""
+    shutil.copy(pki.ca, tmp_path / "ca.pem")
+    shutil.copy(pki.ca, tmp_path / "bundle.crt")
+    (tmp_path / "0123abcd.0").symlink_to("ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", pki.other_ca)
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    assert system_context().cert_store_stats()["x509"] == 1
 
 
 @pytest.mark.spec("O76")
