@@ -14,6 +14,9 @@ CERTIFICATE: Final = "certificate"
 CA: Final = "CA certificate"
 JWT: Final = "user JWT"
 
+ROUTES: Final = "routes"
+"""The use of the files in the `cluster` section of the NATS settings."""
+
 REPORTED_MAX: Final = 3
 """The maximum number of files of each list in a node's report, which must fit into one NATS message."""
 
@@ -29,6 +32,8 @@ class FileInUse:
     path: str
     periods: Sequence[Validity] = ()
     """The validity of each item in the file. It is empty if none could be read."""
+    lacks_client_auth: bool = False
+    """Whether a listener's certificate cannot authenticate a TLS client."""
 
     def decisive_period(self, now_s: float) -> Validity:
         """Return the period whose end makes the file useless. The file must have one."""
@@ -72,6 +77,12 @@ def premature(files: Sequence[FileInUse], now_s: float) -> tuple[str, ...]:
     """Return the paths of the certificates that are not valid yet."""
     chains = (file for file in files if file.kind == CERTIFICATE and file.periods)
     return tuple(sorted({file.path for file in chains if now_s < file.periods[0].start_s})[:REPORTED_MAX])
+
+
+def unfit_for_routes(files: Sequence[FileInUse]) -> tuple[str, ...]:
+    """Return the paths of the route certificates that other NATS servers reject when this one connects to them."""
+    chains = (file for file in files if file.kind == CERTIFICATE and file.use == ROUTES)
+    return tuple(sorted({file.path for file in chains if file.lacks_client_auth})[:REPORTED_MAX])
 
 
 def why_invalid(period: Validity, now_s: float) -> str:

@@ -1,11 +1,14 @@
 """Reads the validity period of a certificate or a JWT, and decides when its end deserves a warning (O1102). Pure.
 
+It also reads whether a certificate may authenticate a TLS client.
+
 Nothing is verified here. `cryptography.x509` cannot replace this parser, because it rejects certificates that OpenSSL
 accepts: `TRUSTED CERTIFICATE` blocks, and those that deviate from DER or RFC 5280. Their expiry must be known too.
 """
 
 import binascii
 import json
+from contextlib import suppress
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -15,10 +18,16 @@ WARNING_SHARE: Final = 1 / 6
 """The share of a short life with a warning. Issuers renew with a third left, and the file takes time to arrive."""
 
 _VERSION_TAG: Final = 0xA0
+_EXTENSIONS_TAG: Final = 0xA3
 _UTC_TIME_TAG: Final = 0x17
 _LONG_LENGTH: Final = 0x80
 _LAST_DATE_S: Final = 253_402_300_799
 """The end of the year 9999."""
+
+# Object identifiers, in DER (RFC 5280, section 4.2.1.12).
+_EXTENDED_KEY_USAGE: Final = bytes.fromhex("551d25")
+_ANY_USAGE: Final = bytes.fromhex("551d2500")
+_CLIENT_AUTH: Final = bytes.fromhex("2b06010505070302")
 
 
 class Validity(NamedTuple):
@@ -36,13 +45,23 @@ class Validity(NamedTuple):
 def of_certificate(base64: bytes) -> Validity | None:
     """Return the period of an X.509 certificate (RFC 5280, section 4.1), or None if it is malformed."""
     try:
-        _, certificate = _elements(binascii.a2b_base64(base64))[0]
-        _, signed_part = _elements(certificate)[0]
-        _serial, _algorithm, _issuer, period, *_ = (body for tag, body in _elements(signed_part) if tag != _VERSION_TAG)
+        _serial, _algorithm, _issuer, period, *_ = (body for tag, body in _fields(base64) if tag != _VERSION_TAG)
         start, end = _elements(period)
         return Validity(_seconds(*start), _seconds(*end))
     except ValueError, IndexError:
         return None
+
+
+def lacks_client_auth(base64: bytes) -> bool:
+    """Return whether an X.509 certificate lists extended key usages, and none of them allows a TLS client."""
+    with suppress(ValueError, IndexError, KeyError):  # it has no extensions, or is malformed
+        _, extensions = _elements(dict(_fields(base64))[_EXTENSIONS_TAG])[0]
+        for _, extension in _elements(extensions):
+            identifier, *_critical, value = (body for _, body in _elements(extension))
+            if identifier == _EXTENDED_KEY_USAGE:
+                _, usages = _elements(value)[0]
+                return not any(usage in (_CLIENT_AUTH, _ANY_USAGE) for _, usage in _elements(usages))
+    return False
 
 
 def of_jwt(jwt: str) -> Validity | None:
@@ -55,6 +74,13 @@ def of_jwt(jwt: str) -> Validity | None:
         if isinstance(start_s, int) and isinstance(end_s, int):
             return Validity(start_s, end_s) if 0 < end_s <= _LAST_DATE_S else None
     raise ValueError
+
+
+def _fields(base64: bytes) -> list[tuple[int, bytes]]:
+    """Return the elements of a certificate's signed part."""
+    _, certificate = _elements(binascii.a2b_base64(base64))[0]
+    _, signed_part = _elements(certificate)[0]
+    return _elements(signed_part)
 
 
 def _elements(der: bytes) -> list[tuple[int, bytes]]:

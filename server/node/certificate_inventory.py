@@ -12,7 +12,7 @@ from typing import Final
 
 from server.config.model import Options
 from server.errors import OptionError
-from server.monitoring.certificates import CA, CERTIFICATE, JWT, FileInUse
+from server.monitoring.certificates import CA, CERTIFICATE, JWT, ROUTES, FileInUse
 from server.monitoring.periodic import Periodic
 from server.nats import validity
 from server.nats.credentials import CREDENTIALS_KEY, KeyFile
@@ -24,7 +24,7 @@ INTERVAL_S: Final = 5.0
 
 _SQL: Final = "sql"
 _KINDS: Final = {"cert_file": CERTIFICATE, "ca_file": CA}
-_USES: Final = {"tls": "clients", "cluster": "routes", "leaf": "leafnodes", "ws": "websocket"}
+_USES: Final = {"tls": "clients", "cluster": ROUTES, "leaf": "leafnodes", "ws": "websocket"}
 """The name of a use, where it differs from the section of the NATS settings."""
 
 _POSTGRES_FILES: Final = (
@@ -72,7 +72,11 @@ class CertificateInventory:
             self._of_nats = listener_files(options.nats_settings)
             self._of_nats_built_from = options
         loaded = child.tls_files
-        return [replace(file, periods=loaded[file.path].periods) for file in self._of_nats if file.path in loaded]
+        return [
+            replace(file, periods=content.periods, lacks_client_auth=content.lacks_client_auth)
+            for file in self._of_nats
+            if (content := loaded.get(file.path))
+        ]
 
     async def read(self) -> float:
         """Read the files of outgoing connections, and return the seconds until that is due again."""

@@ -10,7 +10,7 @@ import pytest
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
 _SHA256_WITH_RSA = bytes.fromhex("2a864886f70d01010b")
 _SHA1_WITH_RSA = bytes.fromhex("2a864886f70d010105")
@@ -40,6 +40,23 @@ def write_certificate(
     cert.write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
     issued.private_key_pem.write_to_path(key)
     return CertificateFiles(str(cert), str(key))
+
+
+def write_certificate_for(folder: Path, *usages: x509.ObjectIdentifier) -> CertificateFiles:
+    """Write a self-signed certificate with these extended key usages. Without any, it has no extensions."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "node")])
+    now = dt.datetime.now(dt.UTC)
+    day = dt.timedelta(days=1)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), now - day, now + day)
+    if usages:
+        builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+
+    pem = serialization.Encoding.PEM
+    paths = CertificateFiles(str(folder / "node.crt"), str(folder / "node.key"))
+    Path(paths.cert).write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(pem))
+    Path(paths.key).write_bytes(key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
+    return paths
 
 
 def write_weak_certificate(folder: Path, *names: str) -> CertificateFiles:

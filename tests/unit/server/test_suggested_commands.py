@@ -91,6 +91,7 @@ def troubled_node(name: str) -> facts.NodeFacts:
         expiring=tuple(Expiring(kind, name, name, "today", has_expired=True) for kind in (JWT, "certificate")),
         undated=(name,),
         premature=(name,),
+        unfit_for_routes=(name,),
         awaiting_restart=(name,),
         renewal_error=name,
         nats_connections=(1, 1),

@@ -166,6 +166,12 @@ def _of_certificates(node: NodeFacts) -> Iterator[Problem]:
         advice = f"Check this machine's clock, or restore the previous certificate: {manual}"
         yield at_node(node.id, "certificate_not_yet_valid", ERROR, text, advice)
 
+    # This is only a warning, because the node still accepts the routes that other nodes open.
+    for path in node.unfit_for_routes:
+        text = f"the certificate for routes, from {quote(path)}, lacks the extended key usage clientAuth"
+        advice = f"The node cannot open routes with it. Issue one with both serverAuth and clientAuth: {manual}"
+        yield at_node(node.id, "certificate_lacks_client_auth", WARNING, text, advice)
+
     if node.renewal_error:
         text = f"a listener keeps its old certificates: {node.renewal_error}"
         advice = f"Complete or restore the certificate and its key: {manual}"

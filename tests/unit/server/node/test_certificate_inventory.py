@@ -6,17 +6,28 @@ from datetime import UTC, datetime
 
 import pytest
 import trustme
+from cryptography.x509 import ExtendedKeyUsageOID as Usage
 
 from server.config.client_tls import ClientTls
 from server.config.model import Options
 from server.config.sql import SqlOptions
-from server.monitoring.certificates import CA, CERTIFICATE, JWT, FileInUse, expiring, premature, undated
+from server.monitoring.certificates import (
+    CA,
+    CERTIFICATE,
+    JWT,
+    FileInUse,
+    expiring,
+    premature,
+    undated,
+    unfit_for_routes,
+)
 from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
 from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.reports import NodeReports
+from server.nats.pem_files import read_all
 from server.nats.validity import Validity, of_certificate
 from server.node.certificate_inventory import connection_files, listener_files, read_periods
-from tests.support.network.certificates import write_certificate
+from tests.support.network.certificates import write_certificate, write_certificate_for
 from tests.support.network.nats_jwt import Operator
 
 DAY_S = 86400
@@ -89,6 +100,35 @@ def test_files_of_every_listener_and_remote_are_found():
     settings["gateway"] = {"gateways": [{"tls": {"cert_file": "far"}}]}
     found = " ".join(f"{file.use}:{file.path}" for file in listener_files(settings))
     assert found == "routes:cluster websocket:websocket mqtt:mqtt clients:one clients:two leafnodes:hub gateway:far"
+
+
+@pytest.mark.spec("O1102")
+@pytest.mark.parametrize(
+    ("usages", "is_lacking"),
+    [
+        ((Usage.SERVER_AUTH,), True),
+        ((Usage.SERVER_AUTH, Usage.CLIENT_AUTH), False),
+        ((Usage.ANY_EXTENDED_KEY_USAGE,), False),
+        ((), False),
+    ],
+)
+def test_certificate_lacks_client_auth_only_if_it_lists_other_usages(tmp_path, usages, is_lacking):
+    cert, _ = write_certificate_for(tmp_path, *usages)
+    assert read_all([cert])[cert].lacks_client_auth == is_lacking
+
+
+@pytest.mark.spec("O1102")
+@pytest.mark.parametrize(
+    ("use", "kind", "expected"),
+    [
+        ("routes", CERTIFICATE, [("certificate_lacks_client_auth", "warning")]),
+        ("routes", CA, []),
+        ("clients", CERTIFICATE, []),
+    ],
+)
+def test_only_a_certificate_for_routes_needs_client_auth(use, kind, expected):
+    files = [FileInUse(use, kind, "tls.crt", lacks_client_auth=True)]
+    assert seen_by_a_peer(unfit_for_routes=unfit_for_routes(files)) == expected
 
 
 @pytest.mark.spec("O1103")
