@@ -4,8 +4,10 @@ The NATS servers are embedded (`--cluster`, `--routes`, docker-compose.yml) or e
 """
 
 import asyncio
+import json
 import re
 import shlex
+import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import pairwise
@@ -195,6 +197,37 @@ def test_route_credentials_are_required_and_never_logged(nodes: ThreeNodes) -> N
     finally:
         stranger.kill()
         stranger.remove()
+
+
+def nats_cluster_name(server: NatsProcess) -> str:
+    with socket.create_connection((HOST, server.port), DEADLINE_S) as connection, connection.makefile() as lines:
+        return str(json.loads(lines.readline().removeprefix("INFO "))["cluster"])
+
+
+@pytest.mark.spec("O823")
+@pytest.mark.parametrize("follows_guide", [True, False])
+def test_unnamed_nats_servers_keep_their_route_if_a_node_joins_with_their_name(*, follows_guide: bool) -> None:
+    """Two plain NATS servers take the place of the original's remaining nodes in a rolling switch."""
+    first_url, second_url = (f"nats://{HOST}:{free_port()}" for _ in range(2))
+    first_http, second_http = (f"{HOST}:{free_port()}" for _ in range(2))
+
+    def routes(address: str = first_http) -> set[int]:
+        return {route["rid"] for route in page(f"http://{address}/routez")["routes"]}
+
+    text = 'http: "{}"\ncluster {{ pool_size: -1 }}'  # the original has no pool
+    with (
+        NatsProcess(options=("--cluster", first_url), configuration=text.format(first_http)) as first,
+        NatsProcess(options=("--cluster", second_url, "--routes", first_url), configuration=text.format(second_http)),
+    ):
+        wait_until(lambda: routes(second_http) and routes(), "the first route")
+        (route,) = routes()
+
+        options = ("-ft_group", "g", "-cluster", f"nats://{HOST}:{free_port()}", "-routes", first_url)
+        if follows_guide:
+            options += ("-cluster_name", nats_cluster_name(first))
+        with ServerProcess(options=options):
+            wait_until(lambda: len(routes()) == 2, "routes to both other servers")
+            assert (route in routes()) == follows_guide
 
 
 def bus_member(name: str, port: int, route: int, *options: str) -> ServerProcess:
