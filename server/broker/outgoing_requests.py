@@ -26,8 +26,8 @@ class OutgoingRequests:
     shell: Shell
     inbox_prefix: str
     unmatched: UnmatchedReplyHandler
-    _pending: dict[bytes, tuple[OnReply, Cancellable]] = field(default_factory=dict)
-    """The callback and the timeout of each request, by its reply subject."""
+    _pending: dict[bytes, tuple[Callable[[Message | None], None], Cancellable]] = field(default_factory=dict)
+    """The callback and the timeout of each request, by its reply subject. After a timeout, the callback gets None."""
     _count: int = 0
 
     @property
@@ -39,24 +39,40 @@ class OutgoingRequests:
 
         See `OutputBuffer.send` for `is_own`.
         """
+
+        def finish(message: Message | None) -> None:
+            on_reply(None if message is None or _is_no_responders(message) else message.payload)
+
+        self.shell.output.send(subject, payload, self._expect(timeout_s, finish), is_own=is_own)
+
+    def check_no_responders(self, subject: str, timeout_s: float, done: Callable[[bool], None]) -> None:
+        """Send an empty request. `done` receives whether NATS has reported that nobody subscribes to `subject`."""
+        reply = self._expect(timeout_s, lambda message: done(message is not None and _is_no_responders(message)))
+        self.shell.output.send(subject, b"", reply)
+
+    def _expect(self, timeout_s: float, finish: Callable[[Message | None], None]) -> bytes:
+        """Register a request, and return its reply subject."""
         self._count += 1
         reply = f"{self.inbox_prefix}.{self._count}".encode()
         timer = self.shell.set_timeout(timeout_s, partial(self._expired, reply))
-        self._pending[reply] = (on_reply, timer)
-        self.shell.output.send(subject, payload, reply, is_own=is_own)
+        self._pending[reply] = (finish, timer)
+        return reply
 
     def handle(self, message: Message) -> None:
         """Handle a message on the inbox. A "no responders" status from NATS counts as a missing reply (B51)."""
         request = self._pending.pop(message.subject, None)
-        is_no_responders = message.headers.startswith(b"NATS/1.0 503") and not message.payload
         if request is not None:
-            on_reply, timer = request
+            finish, timer = request
             timer.cancel()
-            on_reply(None if is_no_responders else message.payload)
+            finish(message)
         else:
             _, _, token = message.subject.rpartition(b".")
-            self.unmatched.handle(token, is_no_responders=is_no_responders)
+            self.unmatched.handle(token, is_no_responders=_is_no_responders(message))
 
     def _expired(self, reply: bytes) -> None:
-        on_reply, _ = self._pending.pop(reply)
-        on_reply(None)
+        finish, _ = self._pending.pop(reply)
+        finish(None)
+
+
+def _is_no_responders(message: Message) -> bool:
+    return message.headers.startswith(b"NATS/1.0 503") and not message.payload

@@ -174,6 +174,10 @@ class Clients:
         """Send a heartbeat now. `done` receives whether the client has answered, unless the leadership ends first."""
         self.requests.send(client.heartbeat_inbox, b"", DUPLICATE_PROBE_S, lambda answer: done(answer is not None))
 
+    def check_exited(self, client: Client, done: Callable[[bool], None]) -> None:
+        """Send a heartbeat now. `done` receives whether NATS has reported that the client is not connected to it."""
+        self.requests.check_no_responders(client.heartbeat_inbox, DUPLICATE_PROBE_S, done)
+
     def note_subscribe(self, client_id: str, inbox: str) -> None:
         """Record that a subscribe request has arrived, so that no later connection inherits it (O1095)."""
         is_missed = self.missed is not None and self.missed.has(client_id)

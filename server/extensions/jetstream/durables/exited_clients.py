@@ -11,15 +11,15 @@ from store.machine.state import Client
 
 
 async def exited_clients(port: BrokerPort, channel: str, durable_id: int) -> list[Client]:
-    """Probe the clients of a durable, and return them if none answers. Raises RequestError if one may be running."""
+    """Return the clients of a durable if all have left NATS. Raises RequestError if one may be running."""
     durable = port.admin.durable(channel, durable_id)
     clients = [port.state.clients[user.client_id] for user in users_of(durable)] if durable else []
     clients = list({client.client_id: client for client in clients}.values())
 
-    # A client without pings may only be slow, and would never learn that it was closed.
+    # A client without pings may only be reconnecting, and would never learn that it was closed.
     if all(map(sends_pings, clients)):
-        answers = await asyncio.gather(*(port.shell.wait(partial(port.admin.probe, client)) for client in clients))
-        if not any(answers):
+        checks = (port.shell.wait(partial(port.admin.check_exited, client)) for client in clients)
+        if all(await asyncio.gather(*checks)):
             return clients
 
     try:

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from server.broker.channels import ChannelBridge
-from server.broker.requests.clients import DUPLICATE_PROBE_S
 from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream.client.api import JetStreamError
 from server.extensions.jetstream.client.reading import StreamMessage
@@ -24,6 +23,7 @@ from server.extensions.jetstream.records.binding import BINDING_KEY, Binding
 from server.extensions.jetstream.requests.commands import POLL_S, handlers
 from server.extensions.jetstream.retention.job_release import UNKNOWN
 from server.extensions.port import Extension
+from server.nats.reader import Message
 from server.protocol.bridge_status import BridgeStatus
 from store.entries.operations import MoveMark
 from tests.support.leader import harness as leader_harness
@@ -214,7 +214,6 @@ def test_preview_without_polling_says_that_it_has_compared_only_a_part(leader: L
     assert "only the start of the backlog" in reply(leader)["result"]["notes"][-1]
 
 
-@pytest.mark.spec("O744")
 def resume(leader: Leader, **connect: int) -> Client:
     client = Client(leader, "me")
     leader.feed(client.connect_bytes(**connect))
@@ -223,23 +222,32 @@ def resume(leader: Leader, **connect: int) -> Client:
     return client
 
 
+def report_no_responders(leader: Leader, reply_subject: str) -> None:
+    status = Message(0, reply_subject.encode(), b"", b"NATS/1.0 503\r\n\r\n", b"")
+    leader.leadership.components.requests.handle(status)
+
+
 @pytest.mark.spec("O1662")
-def test_move_closes_a_client_that_does_not_answer_and_its_preview_does_not(leader: Leader) -> None:
-    resume(leader, pingInterval=5, pingMaxOut=3)
+def test_move_closes_a_client_that_has_exited_and_its_preview_does_not(leader: Leader) -> None:
+    client = resume(leader, pingInterval=5, pingMaxOut=3)
     send(leader, PLAN, **DURABLE)
+    report_no_responders(leader, leader.take(client.heartbeat_inbox)[0].reply)
     assert reply(leader)["result"]["notes"] == ['client "me" does not respond, so the move closes its connection']
     assert "me" in leader.store.state.clients
-    assert move(leader) == {"result": MOVED}
+
+    send(leader, MOVE, **DURABLE)
+    report_no_responders(leader, leader.take(client.heartbeat_inbox)[0].reply)
+    assert reply(leader) == {"result": MOVED}
     assert "me" not in leader.store.state.clients
 
 
 @pytest.mark.spec("O1662")
 @pytest.mark.parametrize("verb", [PLAN, MOVE])
-@pytest.mark.parametrize("has_pings", [False, True])
-def test_client_that_may_be_running_prevents_the_move(leader: Leader, verb: str, has_pings: bool) -> None:
-    client = resume(leader, pingInterval=5, pingMaxOut=3) if has_pings else resume(leader)
+@pytest.mark.parametrize("kind", ["without pings", "responsive", "busy"])
+def test_client_that_may_be_running_prevents_the_move(leader: Leader, verb: str, kind: str) -> None:
+    client = resume(leader) if kind == "without pings" else resume(leader, pingInterval=5, pingMaxOut=3)
     send(leader, verb, **DURABLE)
-    if has_pings:
+    if kind == "responsive":
         (heartbeat,) = leader.take(client.heartbeat_inbox)
         leader.feed(leader.message(heartbeat.reply, b"", ""))
     assert "`stan-admin clients close`" in reply(leader)["error"]
@@ -250,9 +258,10 @@ def test_client_that_may_be_running_prevents_the_move(leader: Leader, verb: str,
 def test_client_that_restarts_during_the_probe_is_not_closed(leader: Leader) -> None:
     former = resume(leader, pingInterval=5, pingMaxOut=3)
     send(leader, MOVE, **DURABLE)
+    (heartbeat,) = leader.take(former.heartbeat_inbox)
     leader.feed(former.close_bytes())
     resume(leader, pingInterval=5, pingMaxOut=3)
-    leader.loop.move(DUPLICATE_PROBE_S)
+    report_no_responders(leader, heartbeat.reply)
     assert "is online" in reply(leader)["error"]
     assert "me" in leader.store.state.clients
 
@@ -276,6 +285,7 @@ def test_paused_consumer_is_reported_until_it_is_deleted(
     assert bridge.leftovers.warnings == {}
 
 
+@pytest.mark.spec("O744")
 @pytest.mark.parametrize(("stays", "reason"), [(True, "is online"), (False, "was used in the meantime")])
 def test_durable_that_comes_online_is_not_marked(leader: Leader, bridge: Any, stays: bool, reason: str) -> None:
     send(leader, MOVE, **DURABLE)
