@@ -619,6 +619,17 @@ def test_consumers_of_other_moved_durables_are_not_listed(bridge: Any) -> None:
     assert asyncio.run(list_other_consumers(bridge, "foo", known)) == {"other": {"name": "other"}}
 
 
+def test_unreadable_consumer_is_named_with_a_remedy() -> None:
+    async def request(verb: str, **_fields: object) -> Any:
+        if verb.startswith("CONSUMER.NAMES."):
+            return {"consumers": ["viewer"], "limit": 1024, "total": 1}
+        raise JetStreamError("consumer is offline")
+
+    jetstream: Any = SimpleNamespace(request=request)
+    with pytest.raises(JetStreamError, match=r'cannot read consumer "viewer".*delete the consumer'):
+        asyncio.run(list_other_consumers(jetstream, "foo", set()))
+
+
 # ---- the rollback
 
 
