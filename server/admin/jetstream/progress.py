@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -89,8 +90,7 @@ def progress(
     """
     report = check_migration(address, leave, allow_idle, groups, partitions, accept_loss=accept_loss)
     if report.is_finished and not as_json:
-        channels = report.finished_channels()
-        report = replace(report, handovers=run_linked(address, lambda data: _count_handovers(data, channels)))
+        report = run_linked(address, partial(_with_handovers, report))
     show_report(report, is_all=is_all, as_json=as_json)
     if not report.is_finished:
         raise typer.Exit(1)
@@ -129,19 +129,23 @@ def check_migration(
     return replace(report, steps=steps, last_step=commands.request("jetstream finish", options=options))
 
 
-async def _count_handovers(data: DataLink, channels: Sequence[str]) -> int:
-    """Return the number of streams that `finish` is not known to have handed over."""
+async def _with_handovers(report: MigrationReport, data: DataLink) -> MigrationReport:
+    """Add the number of streams that `finish` has yet to hand over, and an error for each that it would refuse."""
     semaphore = asyncio.Semaphore(CONCURRENT_ITEMS_MAX)
+    refusals: list[str] = []
 
     async def is_waiting(channel: str) -> bool:
         async with semaphore:
             try:
                 plan = await data.request(PlanHandover(channel=channel, accept_loss=True))
             except RefusedError as error:
-                return error.code != ErrorCode.NO_CHANNEL
+                if error.code != ErrorCode.NO_CHANNEL:
+                    refusals.append(f"`finish` would refuse channel {quote(channel)}: {error}")
+                return False
         return not (plan.was_done or plan.is_foreign)
 
-    return sum(await asyncio.gather(*map(is_waiting, channels)))
+    handovers = sum(await asyncio.gather(*map(is_waiting, report.finished_channels())))
+    return replace(report, handovers=handovers, errors=sorted(refusals))
 
 
 def show_report(report: MigrationReport, *, is_all: bool, as_json: bool) -> None:
@@ -157,7 +161,7 @@ class MigrationReport:
     rows: Sequence[Row]
     client_count: int
     errors: Sequence[str]
-    """The reasons why `rows` may be incomplete."""
+    """The reasons why `rows` may be incomplete, or why `finish` would be refused."""
     last_step: str = ""
     """The `finish` command with the same options."""
     steps: Sequence[Row] | None = None

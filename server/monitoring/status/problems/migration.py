@@ -121,7 +121,7 @@ def of_copies(copies: Iterable[BridgeStatus]) -> Iterator[Problem]:
 def of_streams(findings: Iterable[Finding]) -> Iterator[Problem]:
     for finding in findings:
         if isinstance(finding, StreamWarning):
-            advice = "See `stan-admin manual jetstream/README`"
+            advice = "See `stan-admin manual jetstream/applications`"
             yield at_consumer(finding, "mirror_warning", WARNING, finding.text, advice)
 
 
