@@ -13,13 +13,14 @@ from pathlib import Path
 
 import pytest
 import trustme
+from cryptography.x509 import ExtendedKeyUsageOID
 
 from server.nats.address import parse
 from server.nats.dial import Security, dial
 from server.protocol import stan_pb2 as pb
 from tests.support.clients.raw_client import RawClient
 from tests.support.monitoring.pages import fetch, page, wait_page
-from tests.support.network.certificates import write_certificate
+from tests.support.network.certificates import write_certificate, write_certificate_for
 from tests.support.network.nats_jwt import user_key
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, free_port
@@ -474,6 +475,17 @@ def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automa
         assert page(f"{server.monitoring_url}/varz")["auth_required"]
         assert "has been disconnected" not in server.log
         assert "\nstan_nats_reconnects_total 0\n" in fetch(f"{server.monitoring_url}/metrics").text
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1102")
+def test_status_reports_a_route_certificate_without_client_auth(tmp_path: Path) -> None:
+    files = write_certificate_for(tmp_path, ExtendedKeyUsageOID.SERVER_AUTH)
+    made = Configured(tmp_path / "stan.conf")
+    made.write(f'cluster {{ listen: "{HOST}:-1", tls {{ cert_file: "{files.cert}", key_file: "{files.key}" }} }}')
+    with made.server as server:
+        wait_problems(server, "certificate_lacks_client_auth")
+        assert "lacks the extended key usage clientAuth" in server.log
 
 
 @pytest.mark.slow
