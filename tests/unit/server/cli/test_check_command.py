@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 import trustme
+from cryptography.x509 import ExtendedKeyUsageOID
 
 from server.cli.check_command import run
 from server.cli.evaluate import evaluate
 from store.lmdb import compression
-from tests.support.network.certificates import write_certificate
+from tests.support.network.certificates import write_certificate, write_certificate_for
 from tests.support.network.ports import HOST
 from tests.support.original.store import OriginalStore
 from tests.unit.server.config.nats_judge import judge
@@ -72,6 +73,26 @@ def test_certificate_outside_its_dates_causes_a_warning(first_hour, last_hour, r
     reason = reason.format(start=f"{start:%Y-%m-%dT%H:%M:%SZ}", end=f"{end:%Y-%m-%dT%H:%M:%SZ}")
     assert len(warnings) == bool(reason)
     assert all(f'The certificate in "{files.cert}" will be rejected: it {reason}' in line for line in warnings)
+
+
+@pytest.mark.spec("O1102")
+@pytest.mark.parametrize(("listener", "warnings"), [("{tls}", 0), ("cluster {{ port: 6222, {tls} }}", 1)])
+def test_route_certificate_without_client_auth_causes_a_warning(listener, warnings, tmp_path, capfd):
+    files = write_certificate_for(tmp_path, ExtendedKeyUsageOID.SERVER_AUTH)
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}" }}'
+    assert check(listener.format(tls=tls), tmp_path) == 0
+    assert capfd.readouterr().err.count("lacks the extended key usage clientAuth") == warnings
+
+
+@pytest.mark.spec("O823")
+@pytest.mark.parametrize(
+    ("directory", "name", "warnings"), [("original", "", 1), ("original", "name: bus", 0), ("new", "", 0)]
+)
+def test_unnamed_nats_cluster_causes_a_warning_before_a_takeover(directory, name, warnings, tmp_path, capfd):
+    OriginalStore(tmp_path / "original").channel("foo").slice(1, seqs=range(1, 4))
+    streaming = f'streaming {{ store: file, dir: "{tmp_path / directory}", ft_group: g }}'
+    assert check(f"cluster {{ port: 6222\n{name} }}\n{streaming}", tmp_path) == 0
+    assert capfd.readouterr().err.count("the NATS cluster has no name") == warnings
 
 
 @pytest.mark.spec("O622")
