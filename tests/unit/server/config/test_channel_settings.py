@@ -98,6 +98,8 @@ def test_setting_takes_effect_at_a_reload_and_is_shown(setting, origin, tmp_path
         source.current = changes.options
         assert_monitoring_shows(source, setting, sample)
 
+        for name in after.keep_for:  # the list stays while one of its services has yet to subscribe (O1550)
+            publisher.subscribe("foo", name, durable=name)
         reload(leader, old.limits)
         assert leader.leadership.components.limits.of("foo") == before
 
