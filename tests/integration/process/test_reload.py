@@ -140,14 +140,14 @@ async def test_reload_switches_trace_logging_on_and_off(configured: Configured) 
 
 @pytest.mark.spec("O227")
 @pytest.mark.asyncio
-async def test_reload_applies_max_payload_and_users_to_the_nats_server(configured: Configured) -> None:
+async def test_reload_applies_max_connections_and_users_to_the_nats_server(configured: Configured) -> None:
     pid = page(f"{configured.server.monitoring_url}/varz")["start"]
     line = configured.reload(
-        "max_payload: 2MB\nauthorization { users: [ { user: us, password: x }, { user: other, password: y } ] }\n"
+        "max_connections: 50\nauthorization { users: [ { user: us, password: x }, { user: other, password: y } ] }\n"
         "streaming { user: us, password: x }",
     )
     assert line.endswith("Reloaded: NATS server")
-    found = wait_page(f"{configured.server.monitoring_url}/varz", lambda varz: varz["max_payload"] == 2 * 1024 * 1024)
+    found = wait_page(f"{configured.server.monitoring_url}/varz", lambda varz: varz["max_connections"] == 50)
     assert found["start"] == pid
     other = await dial(parse(f"nats://other:y@{HOST}:{configured.server.port}"), "test", Security())
     await other.close()
@@ -187,15 +187,15 @@ def test_reload_changes_nothing_while_the_nkey_seed_file_is_missing(tmp_path: Pa
     login = f'streaming {{ nkey_seed_file: "{seed}", '
     made = Configured(tmp_path / "stan.conf")
     made.write(f"{login} }}")
-    new = f"max_payload: 2MB\n{login} limits {{ max_msgs: 4 }} }}"
+    new = f"max_connections: 50\n{login} limits {{ max_msgs: 4 }} }}"
     with made.server as server:
         seed.rename(away)
         line = made.reload(new, "[ERR] STREAM: Reload: ")
         assert line.endswith(f'NKey seed file "{seed}" cannot be read: no such file or directory')
-        assert page(f"{server.monitoring_url}/varz")["max_payload"] == 1024 * 1024
+        assert page(f"{server.monitoring_url}/varz")["max_connections"] == 65536
         away.rename(seed)
         assert made.reload(new).endswith("Reloaded: limits, NATS server")
-        assert page(f"{server.monitoring_url}/varz")["max_payload"] == 2 * 1024 * 1024
+        assert page(f"{server.monitoring_url}/varz")["max_connections"] == 50
 
 
 @pytest.mark.spec("O227")
@@ -459,7 +459,7 @@ def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automa
     made.write(tls + "streaming { reload_certificates: true }")
     with made.server as server:
         old = presented(server.port, has_greeting=True)
-        made.write(tls + "max_payload: 5000")
+        made.write(tls + "max_connections: 5000")
 
         Path(renewed.cert).replace(files.cert)
         wait_problems(server, "certificate_expiring", "certificate_not_loaded")
@@ -471,7 +471,7 @@ def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automa
         Path(renewed.key).replace(files.key)
         wait_problems(server)
         assert presented(server.port, has_greeting=True) == ssl.PEM_cert_to_DER_cert(Path(files.cert).read_text())
-        assert page(f"{server.monitoring_url}/varz")["max_payload"] != 5000
+        assert page(f"{server.monitoring_url}/varz")["max_connections"] != 5000
         assert page(f"{server.monitoring_url}/varz")["auth_required"]
         assert "has been disconnected" not in server.log
         assert "\nstan_nats_reconnects_total 0\n" in fetch(f"{server.monitoring_url}/metrics").text

@@ -225,7 +225,7 @@ async def test_node_without_room_never_passes_the_former_charts_probe(cluster, m
             with suppress(OSError, http.client.HTTPException):
                 assert fetch(f"http://127.0.0.1:{port}/streaming/serverz").status == 503
             await asyncio.sleep(0.02)
-        assert (tested.returncode, ahead.returncode, server.wait_end()) == (0, 1, 1)
+        assert (tested.returncode, ahead.returncode, server.wait_end()) == (1, 1, 1)
         for text in (tested.stderr, ahead.stderr, server.lines[-1]):
             assert "MiB are missing): enlarge the volume" in text
     finally:
