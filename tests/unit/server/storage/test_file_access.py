@@ -1,6 +1,8 @@
 """Data on a read-only or network file system, or at a relative path that misses the intended volume."""
 
 import errno
+import os
+from contextlib import nullcontext
 
 import pytest
 
@@ -11,6 +13,7 @@ from server.storage.file_access import (
     WORKDIR_VARIABLE,
     check_relative_paths,
     check_shared_storage,
+    check_writable,
     explain_access_errors,
 )
 from store.files import volume
@@ -124,3 +127,28 @@ def test_read_only_error_names_the_setting_of_systemd():
     advice = "mount the volume read-write.*systemd.*ReadWritePaths"
     with pytest.raises(DataError, match=advice), explain_access_errors():
         raise OSError(errno.EROFS, "Read-only file system", "/srv/stan/data")
+
+
+@pytest.mark.spec("O622")
+@pytest.mark.parametrize(
+    ("name", "is_directory", "reason"),
+    [
+        ("file", False, ""),
+        ("new", False, ""),
+        ("new/nested", True, ""),
+        ("new/nested", False, "No such file or directory"),
+        (".", False, "Is a directory"),
+        ("file", True, "Not a directory"),
+        ("file/new/nested", True, "Not a directory"),
+        ("locked/new", False, "Permission denied"),
+        ("locked/new/nested", True, "Permission denied"),
+    ],
+)
+def test_write_errors_are_predicted(name, is_directory, reason, tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    (tmp_path / "locked").mkdir()
+    monkeypatch.setattr(os, "access", lambda path, _mode: path.name != "locked")  # no mode would stop root
+
+    with pytest.raises(DataError, match=f"cannot be written: {reason}") if reason else nullcontext():
+        check_writable(tmp_path / name, is_directory=is_directory)
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["file", "locked"]
