@@ -14,7 +14,7 @@ from server.config.units import quote
 from server.protocol.data_api import Requester
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.entries.operations import Limits
-from store.machine.state import Channel, QueueGroup, Subscription
+from store.machine.state import Channel, Consumer, QueueGroup
 
 NAME_MAX_CHARS: Final = 255
 """The longest name that a note has in full. Every channel name fits, but client IDs have no length limit."""
@@ -54,9 +54,7 @@ def is_of_inactivity(note: str) -> bool:
     return note.endswith(" reason=max_inactivity")
 
 
-def of_consumer(
-    channel: Channel, record: Subscription | QueueGroup, action: str, cause: Cause, **details: int | str
-) -> str:
+def of_consumer(channel: Channel, record: Consumer, action: str, cause: Cause, **details: int | str) -> str:
     """Describe an action on a subscription or a queue group."""
     owner = {"group": record.name} if isinstance(record, QueueGroup) else {"client": record.client_id}
     return describe(channel, action, cause, durable=record.durable_name, **owner, **details)

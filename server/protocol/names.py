@@ -1,4 +1,4 @@
-"""Validates the names that clients choose: client IDs, channels, inboxes, durables and queue groups. Pure.
+"""Validates the names that clients choose, and derives JetStream names from them. Pure.
 
 The rules are B60 (client ID), B61 and B62 (channel), B41 and B85 (an inbox must be a NATS subject that can be published
 to) and B66 (lengths).
@@ -59,3 +59,18 @@ def length_note(name: str, kind: str = "it") -> str:
     if size_bytes <= NAME_MAX_BYTES:
         return ""
     return f": {kind} has {size_bytes} bytes, and the maximum is {NAME_MAX_BYTES}"
+
+
+def with_hyphens(name: str) -> str:
+    """Replace the dots of a channel's or durable's name, which JetStream does not allow in its names."""
+    return name.replace(".", "-")
+
+
+def joined_name(durable: str, queue_group: str) -> str:
+    """Return the text from which the names of a durable's JetStream consumer are derived."""
+    return "-".join(filter(None, (durable, queue_group)))
+
+
+def default_consumer_name(durable: str, queue_group: str) -> str:
+    """Return the name that a durable's JetStream consumer gets by default, provided that JetStream allows it."""
+    return with_hyphens(joined_name(durable, queue_group))

@@ -30,7 +30,7 @@ from store.machine import channels, clients, refusals, subscribers
 from store.machine import subscribers_pb2 as pb
 from store.machine.channel_parts import PARTS
 from store.machine.handlers import applies
-from store.machine.state import Channel, QueueGroup, Refusal, Result, State, Subscription
+from store.machine.state import Channel, Consumer, QueueGroup, Refusal, Result, State, Subscription
 
 MOVE_KEY: Final = "moves.move"
 """The extension state key under which the donor and the recipient record which move a channel is part of."""
@@ -170,7 +170,7 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
     return None
 
 
-def _drop_unsupported(state: State, consumers: Iterable[QueueGroup | Subscription]) -> None:
+def _drop_unsupported(state: State, consumers: Iterable[Consumer]) -> None:
     """Clear the fields whose feature level the cluster group has not used.
 
     Until it has, the same entry may be applied by nodes that ignore these fields, and all must reach the same state.

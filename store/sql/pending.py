@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import Final
 
-from store.machine.state import QueueGroup, State, Subscription
+from store.machine.state import Consumer, QueueGroup, State
 
 PendingRow = tuple[int, int, int, int, bytes | None, bytes | None]
 """A row of SubsPending, with the columns subid, row, seq, lastsent, pending and acks."""
@@ -253,7 +253,7 @@ class CountRows:
             ]
 
 
-def _owner(state: State, number: int) -> Subscription | QueueGroup | None:
+def _owner(state: State, number: int) -> Consumer | None:
     """Return the queue group or subscription with this ID, or None.
 
     A queue group shares its ID with its first member. It takes precedence, because queue members have no counters.
@@ -261,7 +261,7 @@ def _owner(state: State, number: int) -> Subscription | QueueGroup | None:
     return state.groups.get(number) or state.subscriptions.get(number)
 
 
-def _rows(number: int, owner: Subscription | QueueGroup) -> Rows:
+def _rows(number: int, owner: Consumer) -> Rows:
     rows: Rows = {
         (offset + number, FIRST_PAGE_ROW + page): (0, values.encode_page(page))
         for offset, values in ((COUNTS_SUBID, owner.tallies), (DELAYS_SUBID, owner.delays))

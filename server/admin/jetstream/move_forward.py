@@ -15,6 +15,7 @@ from server.admin.jetstream.move_requests import request_to_end
 from server.admin.terminal.output import counted, finish_dry_run, show_result, warn
 from server.config.units import format_duration, quote
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, DurableInfo, MoveDurable, PlanDurableMove
+from server.protocol.names import default_consumer_name, with_hyphens
 
 MUST_BIND: Final = (
     "the application must bind to the consumer by name, and cannot declare it:"
@@ -48,8 +49,8 @@ class MoveDurableOptions:
             underscored = self.channel.replace(".", "_")
             return template and template.replace("{channel}", channel).replace("{channel_}", underscored)
 
-        default = "-".join(filter(None, (durable.durable, durable.group))).replace(".", "-")
-        name = filled(self.consumer, self.channel.replace(".", "-"))
+        default = default_consumer_name(durable.durable, durable.group)
+        name = filled(self.consumer, with_hyphens(self.channel))
         return dataclasses.replace(
             self,
             consumer=name and name.replace("{consumer}", default),

@@ -17,7 +17,7 @@ from typing import Final
 
 from server.broker.delivery.promises import stored_promise
 from server.broker.delivery.subscriber import LONG_AGO_NS
-from store.machine.state import QueueGroup, Subscription
+from store.machine.state import Consumer
 
 SUSPECT_AT: Final = 2
 """The number of interruptions that make a message a suspect. It exceeds 1 because most crashes have other causes."""
@@ -88,7 +88,7 @@ class PendingMessages:
 
     __slots__ = ("_changed", "_counts", "_record", "histories", "idle", "waiting_suspects")
 
-    def __init__(self, record: Subscription | QueueGroup, counts: dict[int, int]) -> None:
+    def __init__(self, record: Consumer, counts: dict[int, int]) -> None:
         """Share `counts`, the redelivery count of each sequence, with the ack window.
 
         Each history adds an entry to it, because the window reports acks to `forget` only while it has entries.

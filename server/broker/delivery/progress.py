@@ -6,7 +6,7 @@ from typing import Final
 from server.broker.delivery.scheduler import Schedulable
 from server.broker.ingest.batches import Batches
 from store.entries.operations import GroupProgress, Operation, Progress, SetDelays, Unsubscribe
-from store.machine.state import QueueGroup, Subscription
+from store.machine.state import Consumer, QueueGroup, Subscription
 
 UNREPORTED_MAX: Final = 4096
 """The number of dropped or reassigned messages awaiting replication at which a dispatcher pauses redelivery. It bounds
@@ -18,7 +18,7 @@ DEFERRED_MAX: Final = 8
 AnyProgress = Progress | GroupProgress
 
 
-def acknowledgement(record: Subscription | QueueGroup, seqs: list[int]) -> AnyProgress:
+def acknowledgement(record: Consumer, seqs: list[int]) -> AnyProgress:
     """Return a log operation that only acknowledges `seqs`. They must ascend and be in the Raft log as sent."""
     if isinstance(record, QueueGroup):
         return GroupProgress(record.group_id, last_sent=0, floor=0, acked=tuple(seqs), moved=(), first=0, sent=b"")

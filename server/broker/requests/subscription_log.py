@@ -35,11 +35,11 @@ def started(
         return
 
     last_sent = subscription.last_sent
-    has_pending = subscription.floor + subscription.acked.count() < last_sent
+    has_pending = subscription.pending_count() > 0
     joins_others = False
     if subscription.queue_group:
         group = state.groups[subscription.group_id]
-        last_sent = group.holders.last
+        last_sent = group.last_sent
         has_pending = subscription.slot in group.holders.counts()
         joins_others = next(iter(group.members.values())) is not subscription
         is_resumed = group.group_id != subscription.subscription_id  # the two IDs are equal if it created the group

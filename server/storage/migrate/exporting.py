@@ -41,7 +41,7 @@ from store.files.temporary import TemporaryDirectory
 from store.lmdb.environment import DATA_FILE
 from store.machine import clients
 from store.machine.extension_state import PUBLISHERS_KEY
-from store.machine.state import Channel, Client, ClientSubjects, QueueGroup, State, Subscription
+from store.machine.state import Channel, Client, ClientSubjects, Consumer, QueueGroup, State
 from store.original import export
 from store.original.original_pb2 import ChannelSnapshot, Message, RaftSnapshot, ServerInfo
 from store.original.recovery import Change
@@ -304,7 +304,7 @@ def _jetstream_differences(channel: Channel) -> Iterator[str]:
         yield "its publishers have moved to JetStream, but the original accepts publishes, and does not read the stream"
 
 
-def _moved_note(durable: Subscription | QueueGroup, mark: MoveMark) -> str:
+def _moved_note(durable: Consumer, mark: MoveMark) -> str:
     if isinstance(durable, QueueGroup):
         name = quote(durable.full_name)
     else:

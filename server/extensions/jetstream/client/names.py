@@ -4,7 +4,7 @@ import hashlib
 import re
 from typing import Final
 
-from server.protocol.names import is_jetstream_name
+from server.protocol.names import is_jetstream_name, with_hyphens
 
 _UNUSUAL: Final = re.compile(r"[^A-Za-z0-9_]+")
 
@@ -18,7 +18,7 @@ def candidates(name: str, *qualifiers: str) -> tuple[str, ...]:
     The first is `name` with hyphens for dots, if that is legal. Different names can share it, as `a.b` and `a-b` do.
     The last ends with a digest of `name` and `qualifiers`, such as a durable's client ID, and so differs for each.
     """
-    plain = name.replace(".", "-")
+    plain = with_hyphens(name)
     digest = hashlib.sha256(b"".join(b"%d:%b" % (len(part), part) for part in map(str.encode, (name, *qualifiers))))
     readable = _UNUSUAL.sub("-", name).strip("-")[:_READABLE_MAX]
     distinct = f"{readable}-{digest.hexdigest()[:_DIGEST_DIGITS]}".lstrip("-")

@@ -104,7 +104,7 @@ async def _recreate(move: DurableMove, mark: MoveMark, updated: MoveMark, leftov
 
 def _check_surplus(move: DurableMove, mark: MoveMark) -> int:
     """Return how many of the durable's messages a source's stream may lack. Refuse if the operator accepts none."""
-    unacked = DurablePosition.of(move.durable(), 0).unacked_before(move.channel.last_seq + 1)
+    unacked = sum(move.durable().unacked_in(range(1, move.channel.last_seq + 1)))
     surplus = min(surplus_behind_source(move.channel, mark), unacked)
     if surplus and not move.request.accept_loss:
         raise ServerError(
