@@ -117,9 +117,9 @@ class ChangedSettings:
             self.add(channel, "remove_acked" if old_history_ns == inf else "min_age")
         elif new.refuse_when_full and new_history_ns:
             # The limits of such a channel remove only acknowledged messages, so they matter only if it keeps some.
-            if 0 < new.max_msgs < min(channel.count, old.max_msgs or inf):
+            if _is_lowered_below(channel.count, old.max_msgs, new.max_msgs):
                 self.add(channel, "max_msgs")
-            elif 0 < new.max_bytes < min(channel.counted_bytes, old.max_bytes or inf):
+            elif _is_lowered_below(channel.counted_bytes, old.max_bytes, new.max_bytes):
                 self.add(channel, "max_bytes")
 
     def compare_with_record(self, channel: Channel, new: EffectiveLimits) -> None:
@@ -149,6 +149,12 @@ class ChangedSettings:
     def forget(self, channel_id: int) -> None:
         for is_expiry in (False, True):
             self._changes.pop((channel_id, is_expiry), None)
+
+
+def _is_lowered_below(stored: int, old_limit: int, new_limit: int) -> bool:
+    """Return whether a limit was lowered to less than what the channel stores. A limit of 0 is unlimited."""
+    is_lowered = (new_limit or inf) < (old_limit or inf)
+    return is_lowered and new_limit < stored
 
 
 def _history_ns(limits: EffectiveLimits) -> float:

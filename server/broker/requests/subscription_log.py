@@ -75,7 +75,8 @@ def ended(state: State, subscriptions: Sequence[Subscription | Subscribe], *, is
         key = group_key(subscription)
         group = state.groups_by_key.get(key)
         has_members = group is not None and group.members
-        if subscription.queue_group and (has_members or last[key] is not subscription):
+        is_last_to_leave = not has_members and last.get(key) is subscription
+        if subscription.queue_group and not is_last_to_leave:
             verb = "Removed member from"
         elif is_unsubscribe or not subscription.durable_name:
             verb = "Removed"

@@ -333,7 +333,9 @@ def _runs(store: Store, channel: Channel, report: ExportReport, advance: Advance
         if not messages:
             first = channel.last_seq
         time_ns = timestamp_ns(messages[0]) if messages else channel.last_timestamp_ns
-        if fills_gaps and 0 < last < first - 1:
+        has_started = last > 0  # messages that are missing before the first one are not a gap
+        skips_sequences = first > last + 1
+        if fills_gaps and has_started and skips_sequences:
             text = f"the lost messages {last + 1} to {first - 1} are stored empty, because a cluster allows no gaps"
             yield from empty(range(last + 1, first), time_ns, text)
         if not messages:
