@@ -12,11 +12,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from server.cli import signal_command
 from server.cluster.ft.group import STANDBY_LINE
 from tests.integration.process.start_edits import EDITS, NO_LOGIN, NO_SUBJECT, Base, Edit, cluster, users
-from tests.integration.process.test_late_imports import COMMAND, IS_RECORDING, late_imports
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST
 from tests.support.network.raw_nats import NoRespondersError
 from tests.support.servers.failed_starts import exit_status
+from tests.support.servers.import_recorder import COMMAND, IS_RECORDING, late_imports
 from tests.support.servers.installation import ConfiguredServer, Installation
 from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import READY_TEXT
