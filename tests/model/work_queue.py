@@ -54,6 +54,11 @@ def is_waiting(queue):
     return not queue.durables or bool(queue.keep_for - {one.name for one in queue.durables})
 
 
+def has_awaited_jobs(queue):
+    """Whether a listed name has jobs, but no durable."""
+    return bool(queue.keep_for) and is_waiting(queue) and max(queue.mark + 1, queue.first) <= queue.last
+
+
 @cache
 def marked(queue):
     """Follows every event. The mark never goes back, and does not move while the queue waits."""
@@ -237,6 +242,8 @@ def events(world, subscribers=SUBSCRIBERS, lists=LISTS):
     if queue.positions:
         yield "hour", world._replace(queue=an_hour_later(queue), expected=frozenset())
     for keep_for in lists:
+        if not keep_for and has_awaited_jobs(queue):  # the server rejects that change (O1550)
+            continue
         names = keep_for | {one.name for one in queue.durables}
         owed = frozenset(job for job in world.owed if job[0] in names)
         yield f"keep_for {sorted(keep_for)}", world._replace(queue=relist(queue, keep_for), owed=owed)
