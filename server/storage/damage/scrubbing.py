@@ -111,8 +111,11 @@ class Scrubber:
 
     @property
     def is_overdue(self) -> bool:
-        since_ns = self.history.finished_ns or self.history.began_ns
-        return since_ns > 0 and 0 < 2 * self._interval_ns < now_ns() - since_ns
+        """Whether periodic scrubs are enabled, and no pass has been completed for two intervals."""
+        is_periodic = self._interval_ns > 0
+        since_ns = self.history.finished_ns or self.history.began_ns  # the first pass counts from its start
+        has_begun = since_ns > 0
+        return is_periodic and has_begun and now_ns() - since_ns > 2 * self._interval_ns
 
     def request(self, *, from_start: bool = False) -> None:
         """Run a pass as fast as allowed. One that is in progress continues, unless `from_start` is set."""

@@ -48,9 +48,8 @@ class FormerMirrors(ChannelBridge):
         return reports
 
     def deleting(self, channel: Channel, last_seq: int, /) -> None:
-        name, state = channel.name, self.port.state
-        is_moved = (name in state.arriving or not self.port.serves(name)) and not state.stale.get(name)
-        if BINDING_KEY not in channel.extension_state or is_moved:
+        name = channel.name
+        if BINDING_KEY not in channel.extension_state or self._is_kept_elsewhere(name):
             return
         remains = binding.abandoned(channel, last_seq, self.port.shell.wall_ns())
         if remains is None:
@@ -60,3 +59,15 @@ class FormerMirrors(ChannelBridge):
         if remains.lost:
             status = binding.Binding().status({binding.REMAINS_KEY: record}, name, remains.stream, **_NO_PROGRESS)
             self._reports[name] = _Report(status)
+
+    def _is_kept_elsewhere(self, name: str) -> bool:
+        """Return whether another cluster group has the channel's messages and binding, so that none is lost here."""
+        state = self.port.state
+        may_have_unique_messages = state.stale.get(name, False)
+        if may_have_unique_messages:
+            # This stale copy may have acknowledged messages that the channel's owner never received.
+            return False
+
+        is_still_with_donor = name in state.arriving
+        has_another_owner = not self.port.serves(name)
+        return is_still_with_donor or has_another_owner

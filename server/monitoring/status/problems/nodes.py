@@ -58,7 +58,8 @@ def of_node(node: NodeFacts, connection: Sequence[str], *, needs_snapshots: bool
         )
         text = f"{text}. {node.stream_advice}" if node.stream_advice else text
         yield at_node(node.id, "snapshot_space", WARNING, text, _space_advice(node, text, connection))
-    if 0 < DESCRIPTOR_SHARE_MAX * node.max_fds < node.open_fds:
+    has_descriptor_limit = node.max_fds > 0
+    if has_descriptor_limit and node.open_fds > DESCRIPTOR_SHARE_MAX * node.max_fds:
         text = f"{node.open_fds} of {node.max_fds} file descriptors are in use, and at the limit no client can connect"
         advice = "Look for leaked connections, or raise the limit with `ulimit -n` or `LimitNOFILE` and restart"
         yield at_node(node.id, "descriptors_low", WARNING if node.open_fds < node.max_fds else ERROR, text, advice)
