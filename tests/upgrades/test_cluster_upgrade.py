@@ -154,6 +154,10 @@ def test_followers_of_the_last_release_apply_admin_changes_from_an_upgraded_lead
         is_alike = (NEWEST_VERSION, NEWEST_LEVEL) == (VERSION, FEATURE_LEVEL)
         problems = () if is_alike else ("version", "version")
         await_problems(ours, *problems)
+        for node in nodes.nodes.values():
+            for admin in (in_process, partial(admin_of, former)):
+                shown = admin("status", "--monitor", node.monitoring_url)
+                assert shown.status == 0, shown
         assert levels(ours) == (NEWEST_LEVEL, 0)
         asyncio.run(bury(nodes, DeadLetter("orders", 1, "d"), DeadLetter("new", 2, "d")))
         for change in (
