@@ -55,7 +55,7 @@ class PlainDispatcher(Dispatcher):
     def is_congested(self) -> bool:
         return self.subscribers[0].contact.congested_by > 0 and not self.has_available()
 
-    def is_paused(self) -> bool:
+    def is_unreachable(self) -> bool:
         """Return whether redelivery is paused because the client misses heartbeats or probes."""
         subscriber = self.subscribers[0]
         if subscriber.contact.failed_ns is None:

@@ -142,7 +142,7 @@ class QueueGroupDispatcher(Dispatcher):
     def has_available(self) -> bool:
         return bool(self._choice.members)
 
-    def is_paused(self) -> bool:
+    def is_unreachable(self) -> bool:
         return not self._present
 
     def is_congested(self) -> bool:

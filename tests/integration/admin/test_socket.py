@@ -56,6 +56,8 @@ EXAMPLES = {
     "dead-letters replay": ("missing", 'there is no channel "missing"'),
     "durables ls": ("", "billing"),
     "durables rm": ("orders billing --dry-run", "Dry run"),
+    "durables pause": ("orders billing --dry-run", "Dry run"),
+    "durables resume": ("orders billing --dry-run", "Dry run"),
     "durables reset": ("orders billing --to first --yes", "resumes at message 1"),
     "channels move": ("orders --to eu --yes", "cluster groups"),
     "channels assign": ("orders --to eu --yes", "does not belong to a cluster group"),
