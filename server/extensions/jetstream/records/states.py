@@ -3,6 +3,9 @@
 A channel has three states at once. Its *phase* says whether it accepts publishes, its *direction* how far the copying
 has turned around, and it is *finished* or not. The direction follows the phase, or else a `source` entry, because the
 leader runs the mirror or source that they demand. What those do from moment to moment is in `copying/stages.py`.
+
+Of the four tables, only `PHASES` drives the server. `DIRECTIONS`, `FINISHED` and `DURABLES` describe transitions that
+other modules implement. Only tests read them, so editing one of them does not change the server's behaviour.
 """
 
 import json
@@ -57,7 +60,7 @@ DIRECTIONS: Final = {
 # `finish` requires a source without an open crossing, or a mirror of dead letters (O1642).
 FINISHED: Final = {False: {"finish": True}, True: {"finish": True, "move-publishers --back": False}}
 
-# A durable is moved while it has a `MoveMark`. The broker enforces this table, even without a bridge (O1280, O1660).
+# A durable is moved while it has a `MoveMark`. The broker enforces these rules, even without a bridge (O1280, O1660).
 DURABLES: Final = {
     "online": {"close": "offline"},
     "offline": {"subscribe": "online", "move-durable": "moved"},
