@@ -180,6 +180,21 @@ def test_ca_in_a_directory_is_trusted_whatever_its_name(
     shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
 
 
+@pytest.mark.spec("O631")
+def test_file_in_the_variable_replaces_the_systems_bundle_inside_its_directory(
+    pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a system without hashed links, SSL_CERT_FILE alone restricts the trust to a private CA."""
+    bundle = shutil.copy(pki.ca, tmp_path / "bundle.crt")
+    (tmp_path / "alias.crt").symlink_to(bundle)
+    monkeypatch.setattr("stan_common.tls.CA_BUNDLES", (str(bundle),))
+    monkeypatch.setattr("stan_common.tls.CA_DIRECTORIES", (str(tmp_path),))
+    monkeypatch.setenv("SSL_CERT_FILE", pki.other_ca)
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
+
+
 def test_cas_with_a_hashed_link_are_not_loaded_in_advance(
     pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
