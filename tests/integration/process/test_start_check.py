@@ -4,6 +4,7 @@ import socket
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from server.cli import signal_command
 from server.cluster.ft.group import STANDBY_LINE
 from tests.integration.process.start_edits import EDITS, NO_LOGIN, NO_SUBJECT, Base, Edit, cluster, users
+from tests.support.network.certificates import write_certificate, write_certificate_for
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST
 from tests.support.network.raw_nats import NoRespondersError
@@ -202,6 +204,35 @@ def test_automatic_renewal_keeps_a_certificate_that_admits_the_server_and_import
         server.wait_for_log(NO_LOGIN)
         assert installation.publish(server.port) == ""
     assert late_imports(server) == []
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1101")
+def test_automatic_renewal_replaces_an_expiring_certificate_although_a_new_login_would_fail(tmp_path: Path) -> None:
+    installation = install(Base.SECURE, tmp_path)
+    write_certificate(installation.authority, tmp_path, "tls", HOST, not_after=datetime.now(UTC) + timedelta(days=1))
+    installation.streaming["reload_certificates"] = "true"
+    installation.save()
+
+    with ConfiguredServer(directory=tmp_path) as server:
+        installation.issue(ExtendedKeyUsageOID.SERVER_AUTH)
+        server.wait_for_log(NO_LOGIN)
+        server.wait_for_log("Loaded renewed certificates for NATS")
+        assert installation.publish(server.port) == ""
+
+
+@pytest.mark.spec("O1102")
+def test_reload_only_warns_of_a_route_certificate_without_client_auth(tmp_path: Path, capfd: Capture) -> None:
+    """Such a node still accepts routes, so the hook that renews its certificate must not fail."""
+    installation = install(Base.PLAIN, tmp_path)
+    files = write_certificate_for(tmp_path, ExtendedKeyUsageOID.SERVER_AUTH)
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}" }}'
+    installation.nats["cluster"] = f'{{ listen: "{HOST}:-1", {tls} }}'
+    installation.save()
+
+    with ConfiguredServer(directory=tmp_path) as server:
+        status, output = reload(server, capfd)
+    assert (status, "lacks the extended key usage clientAuth" in output) == (0, True), output
 
 
 def test_check_fails_under_python_with_optimization() -> None:
