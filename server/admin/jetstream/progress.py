@@ -89,7 +89,7 @@ def progress(
     the move. The last step is then `jetstream finish`.
     """
     report = check_migration(address, leave, allow_idle, groups, partitions, accept_loss=accept_loss)
-    if report.is_finished and not as_json:
+    if report.is_finished:
         report = run_linked(address, partial(_with_handovers, report))
     show_report(report, is_all=is_all, as_json=as_json)
     if not report.is_finished:

@@ -137,5 +137,6 @@ def test_queue_on_an_external_cluster_is_replicated_and_finished_only_if_nats_ke
         for command in ("finish --dry-run", "finish"):  # the locked version of NATS is affected
             assert "upgrade every NATS server to 2.14.10, 2.15.3" in run(app, command, status=1)
         assert app.api("STREAM.INFO.jobs")["config"]["retention"] == "limits"
-        done = app.admin("jetstream", "progress")
-        assert (done.status, "upgrade every NATS server" in done.err) == (1, True), done
+        for options in ((), ("--json",)):
+            done = app.admin("jetstream", "progress", *options)
+            assert (done.status, "upgrade every NATS server" in done.err) == (1, True), done
