@@ -4,7 +4,7 @@ from typing import Protocol
 
 
 class NodeEvents(Protocol):
-    """Receives the changes of a node's state, on the event loop. `server.node.raft_role.RaftRole` implements it."""
+    """Receives a node's state changes on the event loop. `server.node.role.raft_role.RaftRole` implements it."""
 
     def on_leading(self, term: int) -> None:
         """Called when this node is the leader and has applied all entries committed before its election."""

@@ -12,7 +12,7 @@ logger = logging.getLogger(__name__)
 
 
 class InputReceiver(Protocol):
-    """Parses a connection's input. It is `server.node.routing.ClientRouter` for client traffic, otherwise `Link`."""
+    """Parses a connection's input: `server.node.role.routing.ClientRouter` for client traffic, otherwise `Link`."""
 
     def on_data(self, data: bytes, /) -> bool | None:
         """Process one socket read, and return True if work remains.

@@ -5,20 +5,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from server.nats.connection import NatsConnection
-from server.node.raft_role import RaftRole
-from server.node.routing import ClientRouter
+from server.node.role.raft_role import RaftRole
+from server.node.role.routing import ClientRouter
 from server.storage.opening import NodeStorage
 
 if TYPE_CHECKING:  # a dataclass would resolve a lazy import
     from server.cluster.ft.group import FtGroup
-    from server.node.certificate_inventory import CertificateInventory
-    from server.node.certificate_renewal import CertificateRenewal
-    from server.node.rebuild import Rebuild
+    from server.node.reload.certificate_inventory import CertificateInventory
+    from server.node.reload.certificate_renewal import CertificateRenewal
+    from server.node.repair.rebuild import Rebuild
 
 
 @dataclass(slots=True)
 class TakeoverStatus:
-    """The progress of a takeover of the original server's data, which `server.node.takeover` keeps up to date."""
+    """The progress of a takeover of the original server's data, which `server.node.startup.takeover` updates."""
 
     obstacle: str = ""
     """The reason why the data cannot be imported yet, or an empty string."""

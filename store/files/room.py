@@ -5,7 +5,7 @@ runs, it calls `require_room` again before each step, because the estimate can b
 
 Each `…_SHARE` is the multiple of the volume's reserve that an operation leaves free. Only those that free space or
 restore a cluster member leave less than `SERVICE_SHARE`. A leader applies the rule to what it writes through the Raft
-log in `server.node.space_guard`, which also knows the store's free pages and the other members' volumes.
+log in `server.node.role.space_guard`, which also knows the store's free pages and the other members' volumes.
 """
 
 import errno

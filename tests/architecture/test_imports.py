@@ -58,7 +58,7 @@ def test_leader_lease_checks_are_confined_to_three_modules() -> None:
         for path in (ROOT / "server" / package).rglob("*.py")
         if re.search(r"\bcheck_lease\b|\.confirm\b|shell\.answer\b", path.read_text(encoding="utf-8"))
     }
-    assert users == {"node/leader/shell.py", "node/leader/proposer.py", "node/routing.py"}
+    assert users == {"node/leader/shell.py", "node/leader/proposer.py", "node/role/routing.py"}
 
 
 def test_every_module_is_imported_by_another() -> None:

@@ -10,8 +10,8 @@ from itertools import combinations_with_replacement, product
 from types import SimpleNamespace
 from typing import NamedTuple
 
-from server.node import healing
-from server.node.healing import ClusterFacts, HealingStage, HealingState, Observation
+from server.node.repair import healing
+from server.node.repair.healing import ClusterFacts, HealingStage, HealingState, Observation
 
 NAMES = "abc"
 BOTH = 0b11

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from server.node import healing
-from server.node.healing import HealingStage
+from server.node.repair import healing
+from server.node.repair.healing import HealingStage
 from tests.model.healing import explore
 
 DESIGN = Path(__file__).parents[2] / "internals" / "design" / "damage.md"

@@ -3,9 +3,9 @@
 from unittest.mock import patch
 
 from server.broker.ingest.parser import IngestParser
-from server.node import handover
-from server.node.handover import OVERLAP_S, Handover
 from server.node.leader.held_requests import HeldRequests
+from server.node.role import handover
+from server.node.role.handover import OVERLAP_S, Handover
 
 from .client import PING_S, Client
 from .defects import DEFECTS, Defect

@@ -31,8 +31,8 @@ from server.nats.address import Address
 from server.nats.dial import DialError
 from server.node.app import Server
 from server.node.nats_access import NatsAccess
-from server.node.raft_role import RaftRole
-from server.node.reloader import plan
+from server.node.reload.reloader import plan
+from server.node.role.raft_role import RaftRole
 from server.node.shutdown import Shutdown
 from server.node.stream_storage import StreamStorage
 from server.storage.damage.crashes import CRASH_FILE
@@ -388,8 +388,8 @@ def simulated(world: Simulation) -> Iterator[None]:
         "server.nats.connection.dial": lambda address, name, _: asyncio.get_running_loop().owner.dial(address, name),
         "server.clock.time": SimpleNamespace(time_ns=lambda: EPOCH_NS + time.now_ns, monotonic_ns=monotonic_ns),
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
-        "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
-        "server.node.monitoring_access.MonitoringAccess._open_local_port": lambda _access: None,
+        "server.node.access.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
+        "server.node.access.monitoring_access.MonitoringAccess._open_local_port": lambda _access: None,
         "server.node.app.memory": SimpleNamespace(pause_gc=lambda: None, resume_gc=lambda: None),
         "server.storage.space.disk_gauge.Worker": InlineWorker,
         "raft.snapshot.files.threading": _NO_THREADS,
@@ -403,7 +403,7 @@ def simulated(world: Simulation) -> Iterator[None]:
     }
     if not world.profile.rot:  # without damage, these would only cost time
         replacements |= {
-            "server.node.monitoring_access.MonitoringAccess.connect": lambda *_: None,
+            "server.node.access.monitoring_access.MonitoringAccess.connect": lambda *_: None,
             "server.storage.damage.scrubbing.Scrubber.run": lambda _self: asyncio.sleep(0),
             "server.storage.damage.scrubbing.Scrubber.save": AsyncMock(),
         }

@@ -4,8 +4,8 @@ from typing import Final
 
 from server.cluster.catch_up import rounds
 from server.cluster.catch_up.rounds import is_little
-from server.node.handover import REPLY_TIMEOUT_S
 from server.node.leader.proposer import Proposer
+from server.node.role.handover import REPLY_TIMEOUT_S
 
 from .defects import DEFECTS, Defect
 from .scenarios import scenario

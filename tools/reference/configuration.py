@@ -8,7 +8,7 @@ from server.config import file_keys, grammar
 from server.config.file_keys import CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
 from server.config.model import Options
 from server.config.option_table import BY_TARGET
-from server.node.reloader import plan
+from server.node.reload.reloader import plan
 
 from .markdown import block, check_described, code, codes, head, table
 from .options import NO_EFFECT, names, state
@@ -201,7 +201,7 @@ def page(child_keys: Iterable[str] = file_keys.CHILD_KEYS) -> str:
     own_rows = [(codes(key.names), _TYPES[key.type], _meaning(key)) for key in file_keys.OWN_KEYS]
     return "\n".join(
         (
-            head("Configuration files", "server/config/ and server/node/reloader.py"),
+            head("Configuration files", "server/config/ and server/node/reload/reloader.py"),
             "For command line options, see [options.md](options.md).\n",
             _FILES,
             _GRAMMAR,

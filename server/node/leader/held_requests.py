@@ -1,4 +1,4 @@
-"""Holds the client requests that reach the next leader during a planned leader change (`server.node.handover`).
+"""Holds the client requests that reach the next leader during a planned leader change (`server.node.role.handover`).
 
 The successor subscribes before it is elected, so that no request is missed. The former leader receives some of the same
 requests, and sends a record of those that it has served. The successor serves the others (B467).

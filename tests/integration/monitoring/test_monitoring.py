@@ -334,7 +334,7 @@ def test_node_without_a_quorum_is_live_but_not_ready(nodes: ThreeNodes) -> None:
 HELD_SHUTDOWN = """
 import asyncio, pathlib, sys
 from server.cli.main import main
-from server.node.raft_role import RaftRole
+from server.node.role.raft_role import RaftRole
 
 async def stop(self, stop=RaftRole.stop):
     while not pathlib.Path(__file__).with_name("continue").exists():

@@ -1,4 +1,4 @@
-"""A server that is ready imports nothing, except in a thread for an operator's request (server/node/imports.py)."""
+"""A ready server imports nothing, except in a thread for an operator's request (server/node/startup/imports.py)."""
 
 import asyncio
 import os

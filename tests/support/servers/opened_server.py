@@ -7,7 +7,7 @@ from typing import NoReturn
 
 from server.config.model import Options
 from server.node.app import Server
-from server.node.early_start import EarlyStart
+from server.node.startup.early_start import EarlyStart
 from server.runtime.loop_timing import TimedSelector
 
 

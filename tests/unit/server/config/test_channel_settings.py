@@ -17,7 +17,7 @@ from server.config.channel_settings import ADDED_SETTINGS, CHANNEL_SETTINGS
 from server.config.model import StoreLimits
 from server.monitoring.console.details import DETAILS
 from server.node.banner import limits_lines
-from server.node.reloader import plan
+from server.node.reload.reloader import plan
 from tests.support.leader.harness import leading
 from tests.support.leader.monitored_leader import read, source_of
 from tests.support.setting_samples import SAMPLES

@@ -15,11 +15,12 @@ from server.cluster.node import ClusterNode
 from server.config.cluster import ClusterOptions
 from server.config.model import Evaluation, Options, StoreLimits
 from server.nats.connection import NatsConnection
-from server.node import app, launch, raft_role, routing
-from server.node.early_start import EarlyStart
+from server.node import app, launch
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import LeaderShell
+from server.node.role import raft_role, routing
 from server.node.shutdown import EXIT_FATAL
+from server.node.startup.early_start import EarlyStart
 from server.runtime.loop_timing import TimedSelector
 from server.storage.opening import open_data
 from store.errors import StoreError

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.node.raft_role import RaftRole
+from server.node.role.raft_role import RaftRole
 from server.runtime import memory
 from tests.support.clocks.moved_loop import MovedLoop
 from tests.support.leader.harness import Client, Leader, leading

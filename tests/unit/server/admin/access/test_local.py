@@ -10,7 +10,7 @@ from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import LocalDataLink
 from server.errors import ServerError
 from server.nats.link import NoRespondersError
-from server.node.local_requests import has_access
+from server.node.access.local_requests import has_access
 from server.protocol.data_requests import ReadLeader
 
 

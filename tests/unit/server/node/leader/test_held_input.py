@@ -9,7 +9,7 @@ from server.broker.ingest.batches import BATCH_MAX_BYTES
 from server.nats.dial import Security
 from server.nats.reader import READ_MAX_BYTES
 from server.nats.wire import Wire
-from server.node.routing import ClientRouter
+from server.node.role.routing import ClientRouter
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.leader.harness import CLUSTER_ID, leading

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from server.extensions.port import BrokerPort, Extension
-from server.node import imports
+from server.node.startup import imports
 from server.protocol.local_socket import (
     CLUSTER_PREFIX,
     CREDENTIALS,

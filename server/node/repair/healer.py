@@ -1,7 +1,7 @@
 """Acts on the damage that scrubs and reads find in a running node's file store (O911, O912).
 
-The healer works in rounds, and `server.node.healing` decides the stage of each. A server that is not clustered, or has
-no file store, only reports the damage until it is gone.
+The healer works in rounds, and `server.node.repair.healing` decides the stage of each. A server that is not clustered,
+or has no file store, only reports the damage until it is gone.
 
 A *scrub* is a background check of all data in the store. A *block* is consecutive messages of one channel that are
 stored together, and a *patch* replaces damaged blocks with messages from another member.
@@ -20,7 +20,7 @@ from server.clock import now_ns
 from server.cluster.step_down import StepDown
 from server.config.model import Options
 from server.monitoring.node_status import ScrubStatus
-from server.node.healing import ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
+from server.node.repair.healing import ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
 from server.storage.damage.files import delete_set_aside
 from server.storage.damage.scrubbing import Scrubber
 from server.storage.directory.location import find_set_aside

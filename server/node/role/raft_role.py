@@ -26,17 +26,17 @@ from server.errors import ConfigError, NatsUnavailableError
 from server.extensions.port import BuildExtensions
 from server.nats.lobby import Lobby
 from server.node import banner
-from server.node.healer import Healer
 from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import FtLease
-from server.node.limit_agreement import LimitAgreement
-from server.node.memory_reports import MemoryReports
-from server.node.reloader import Reloader, ReloadPlan
-from server.node.routing import ClientRouter
+from server.node.reload.reloader import Reloader, ReloadPlan
+from server.node.repair.healer import Healer
+from server.node.role.limit_agreement import LimitAgreement
+from server.node.role.memory_reports import MemoryReports
+from server.node.role.routing import ClientRouter
+from server.node.role.space_guard import SpaceGuard
 from server.node.shutdown import Shutdown
-from server.node.space_guard import SpaceGuard
 from server.protocol import local_socket
 from server.runtime import memory
 from server.runtime.memory_gauge import find_gauge
@@ -50,7 +50,7 @@ lazy from server.cluster.node import ClusterNode
 lazy from server.cluster.partitioning.exchange import ChannelListExchange
 lazy from server.monitoring.status.facts import NodeFacts
 lazy from server.monitoring.status.watch import StatusWatch
-lazy from server.node.handover import Handover
+lazy from server.node.role.handover import Handover
 
 logger = logging.getLogger(__name__)
 
@@ -450,7 +450,7 @@ class RaftRole:
             await self._stop_cleanly(leadership)
             return ""
 
-        # These are steps 1 to 3 of `server.node.handover`. The caller then transfers the Raft leadership.
+        # These are steps 1 to 3 of `server.node.role.handover`. The caller then transfers the Raft leadership.
         term = self.raft.term
         record = self._router.parser.record()
         successor = await handover.announce(candidates, [*leadership.listener.subscriptions.values()], record)

@@ -1,10 +1,10 @@
-"""Covers server/node/memory_reports.py."""
+"""Covers server/node/role/memory_reports.py."""
 
 from types import SimpleNamespace
 
 import pytest
 
-from server.node.memory_reports import INTERVAL_S, MemoryReports
+from server.node.role.memory_reports import INTERVAL_S, MemoryReports
 from stan_common.memory_budget import MIB
 from tests.support.clocks.moved_loop import NS, MovedLoop
 from tests.unit.raft.nodes import Nodes

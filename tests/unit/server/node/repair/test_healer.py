@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 import pytest_asyncio
 
-from server.node.healer import Healer
-from server.node.healing import HealingStage
+from server.node.repair.healer import Healer
+from server.node.repair.healing import HealingStage
 from store.entries import block
 from store.entries.operations import Expire
 from store.errors import StoreError
@@ -34,7 +34,7 @@ def pair(request, tmp_path):
 
 @pytest_asyncio.fixture
 async def healer(pair, tmp_path, monkeypatch):
-    monkeypatch.setattr("server.node.healer.ROUND_S", 0.001)
+    monkeypatch.setattr("server.node.repair.healer.ROUND_S", 0.001)
     monkeypatch.setattr("server.storage.damage.scrubbing.PAUSE_MAX_S", 0)
     data = SimpleNamespace(store=pair.store, writer=None, directory=tmp_path, was_rebuilt=False, has_crashed=False)
     options = SimpleNamespace(store="FILE", file=SimpleNamespace(scrub_interval_ns=0, compress=False))

@@ -22,8 +22,16 @@ from server.monitoring.node_status import UNREADABLE
 from server.monitoring.status.facts import NodeFacts, NodeReport
 from server.monitoring.status.reports import NodeReports
 from server.nats.link import Link, new_inbox
-from server.node.healing import NO_LEADER, ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
 from server.node.nats_access import NatsAccess
+from server.node.repair.healing import (
+    NO_LEADER,
+    ClusterFacts,
+    HealingStage,
+    HealingState,
+    Observation,
+    next_state,
+    obstacle,
+)
 from server.node.shutdown import Shutdown
 from server.runtime.background import start_in_thread
 from server.storage.damage.files import DamagedNodeError, set_aside
@@ -64,7 +72,7 @@ def rebuild_obstacle(
 
 
 class Rebuild:
-    """Runs the stage LOCKED_OUT of `server.node.healing`."""
+    """Runs the stage LOCKED_OUT of `server.node.repair.healing`."""
 
     def __init__(self, error: DamagedNodeError, cluster: ClusterOptions, *, compresses: bool) -> None:
         self.node_id = error.record.node_id

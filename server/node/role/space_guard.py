@@ -31,8 +31,8 @@ from raft.space import (
 from server.cluster.step_down import StepDown
 from server.config.nats_jetstream import mirrors_to_embedded
 from server.config.units import quote
-from server.node.reloader import Reloader
-from server.node.routing import ClientRouter
+from server.node.reload.reloader import Reloader
+from server.node.role.routing import ClientRouter
 from server.node.stream_storage import current_directory
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer, aligned_delay

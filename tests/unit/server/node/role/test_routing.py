@@ -6,7 +6,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.monitoring.source import NodeTraffic
 from server.nats.dial import Security
-from server.node.routing import ClientRouter
+from server.node.role.routing import ClientRouter
 from tests.support.leader.harness import CLUSTER_ID, Leader, leading
 
 

@@ -17,18 +17,18 @@ from typing import Final
 from server.monitoring.http.binding import BACKLOG
 from server.monitoring.http.listener import MonitoringPort
 from server.monitoring.status.loss_watch import LossWatch
-from server.node import imports
-from server.node.early_start import EarlyStart
-from server.node.local_requests import admits
-from server.node.monitoring_source import NodeMonitoringSource
-from server.node.reloader import STOPPING
+from server.node.access.local_requests import admits
+from server.node.access.monitoring_source import NodeMonitoringSource
+from server.node.reload.reloader import STOPPING
+from server.node.startup import imports
+from server.node.startup.early_start import EarlyStart
 from server.protocol.local_socket import MONITORING_PREFIX, ReloadResult
 lazy from raft.node import RaftNode
 lazy from server.cluster.node import ClusterNode
 lazy from server.cluster.query_link import NoAnswerError, QueryLink
 lazy from server.monitoring.service import Monitoring
 lazy from server.monitoring.status.watch import StatusWatch
-lazy from server.node.certificate_inventory import CertificateInventory
+lazy from server.node.reload.certificate_inventory import CertificateInventory
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from raft.journal import files
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from raft.node import RaftNode
 from server.config.model import Options
-from server.node.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
+from server.node.role.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
 from server.node.stream_storage import StreamStorage
 from server.storage.opening import open_data
 from server.storage.space.disk_watch import MEASURE_INTERVAL_S
@@ -80,7 +80,7 @@ async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch,
 def test_task_that_monitors_archiving_is_restarted_after_an_error(monkeypatch, caplog):
     """When the disk is nearly full, this task passes removed messages to the operator's archive script."""
     for name in ("DiskGauge", "StorageSpace", "DiskWatch", "compactor", "SpaceGuard._tick"):
-        monkeypatch.setattr(f"server.node.space_guard.{name}", MagicMock())
+        monkeypatch.setattr(f"server.node.role.space_guard.{name}", MagicMock())
     loop, data = MovedLoop(), MagicMock()
     data.archiving.watch = AsyncMock(side_effect=RuntimeError("can't start new thread"))
     guard = SpaceGuard(data, MagicMock(), MagicMock(), loop, reloader_with(Options()), MagicMock(), dict)

@@ -28,7 +28,7 @@ from server.cluster.connection import RaftConnection
 from server.cluster.subjects import signed, verified
 from server.nats.lines import frame, pub_head_or_log
 from server.node.leader.held_requests import HELD_MAX_BYTES, HeldRequests, Subscription
-from server.node.routing import ClientRouter
+from server.node.role.routing import ClientRouter
 
 logger = logging.getLogger(__name__)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from server.cluster.introductions import Introduction
-from server.node.rebuild import rebuild_obstacle
+from server.node.repair.rebuild import rebuild_obstacle
 
 
 def node(node_id, *, members="abc", genesis="one"):

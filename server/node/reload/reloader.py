@@ -22,7 +22,7 @@ from server.monitoring.http.listener import MonitorCertificateError, MonitoringP
 from server.nats.embedded.supervisor import Supervisor
 from server.node.component_options import check_target_for, child_config, log_options, security
 from server.node.nats_access import NatsAccess
-from server.node.own_certificates import describe_dates, describe_usages, is_any_expiring
+from server.node.reload.own_certificates import describe_dates, describe_usages, is_any_expiring
 from server.node.stream_storage import StreamStorage, check_reload, record_accounts
 from server.node.trial_login import login_error
 from server.protocol.local_socket import ReloadResult

@@ -4,7 +4,7 @@ import pytest
 
 from server.monitoring.node_status import SnapshotSpace
 from server.monitoring.status.facts import NodeFacts
-from server.node.healing import ClusterFacts, obstacle
+from server.node.repair.healing import ClusterFacts, obstacle
 
 
 @pytest.mark.spec("O912")

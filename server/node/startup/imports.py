@@ -16,7 +16,11 @@ from typing import Final
 from server.config.model import Options
 from server.runtime.background import start_in_thread
 
-MONITORING: Final = ("server.monitoring.service", "server.monitoring.status.watch", "server.node.certificate_inventory")
+MONITORING: Final = (
+    "server.monitoring.service",
+    "server.monitoring.status.watch",
+    "server.node.reload.certificate_inventory",
+)
 
 _PARTS_OF_LMDB: Final = ("lmdb.verify", "lmdb._envid")
 """Modules that are otherwise imported when a store is verified or opened. Another version of lmdb may lack them."""
@@ -46,7 +50,7 @@ def _for_standby(options: Options) -> Iterator[str]:
     if options.store == "SQL":
         yield from ("server.storage.database", f"store.sql.{options.sql.driver}")
     else:
-        yield "server.node.takeover"  # the active server may be the original
+        yield "server.node.startup.takeover"  # the active server may be the original
     if options.file.slice_archive_script:
         yield from ("server.storage.archive.setup", "store.lmdb.writing.archiver")
     if options.file.truncate_bad_eof:

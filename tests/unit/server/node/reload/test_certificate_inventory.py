@@ -26,7 +26,7 @@ from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.nats.pem_files import read_all
 from server.nats.validity import Validity, of_certificate
-from server.node.certificate_inventory import connection_files, listener_files, read_periods
+from server.node.reload.certificate_inventory import connection_files, listener_files, read_periods
 from tests.support.network.certificates import write_certificate, write_certificate_for
 from tests.support.network.nats_jwt import Operator
 

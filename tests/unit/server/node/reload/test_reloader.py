@@ -13,7 +13,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import Evaluation, Options, StoreLimits
 from server.errors import OptionError
 from server.node.nats_access import NatsAccess
-from server.node.reloader import STOPPING, Reloader, plan
+from server.node.reload.reloader import STOPPING, Reloader, plan
 from server.node.shutdown import Shutdown
 from server.protocol.local_socket import ReloadResult
 from server.runtime.notifications import Notifications

@@ -17,7 +17,7 @@ from server.monitoring.periodic import Periodic
 from server.nats import validity
 from server.nats.credentials import CREDENTIALS_KEY, KeyFile
 from server.nats.pem_files import named_files, read_all
-from server.node.reloader import Reloader
+from server.node.reload.reloader import Reloader
 from server.runtime.background import start_in_thread
 
 INTERVAL_S: Final = 5.0

@@ -7,7 +7,7 @@ import pytest
 import trustme
 
 from server.nats.pem_files import read_all
-from server.node.certificate_renewal import RETRY_CHECKS, CertificateRenewal
+from server.node.reload.certificate_renewal import RETRY_CHECKS, CertificateRenewal
 from tests.support.network.certificates import write_certificate
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from raft.membership import Member
 from raft.peers.frame import NodeInfo
-from server.node.limit_agreement import LimitAgreement
+from server.node.role.limit_agreement import LimitAgreement
 
 SAME, OTHER, DOWN = 7, 8, None
 

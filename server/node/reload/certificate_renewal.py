@@ -14,8 +14,8 @@ from server.config.units import SECOND_NS, quote
 from server.monitoring.certificates import why_invalid
 from server.monitoring.periodic import Periodic
 from server.nats.pem_files import PemFile, read_all
-from server.node.own_certificates import chain_paths
-from server.node.reloader import Reloader
+from server.node.reload.own_certificates import chain_paths
+from server.node.reload.reloader import Reloader
 from server.runtime.background import start_in_thread
 
 logger = logging.getLogger(__name__)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from server.node.local_requests import LocalRequests
+from server.node.access.local_requests import LocalRequests
 
 
 @pytest.mark.linux

@@ -18,7 +18,7 @@ from server.node import banner, stream_storage
 from server.node.component_options import check_target_for, child_config, lobby
 from server.node.listeners import HOLD_MAX_S, Listeners
 from server.node.nats_access import NatsAccess
-from server.node.reloader import ConfigReader, Reloader
+from server.node.reload.reloader import ConfigReader, Reloader
 from server.node.shutdown import Shutdown
 from server.protocol.tokens import new_token
 from server.runtime import signals

@@ -1,11 +1,11 @@
-"""Covers server/node/removal_log.py."""
+"""Covers server/node/role/removal_log.py."""
 
 from unittest.mock import Mock
 
 import pytest
 
 from server.broker.removal_notes import of_deletion
-from server.node.removal_log import log_removals
+from server.node.role.removal_log import log_removals
 from server.protocol.data_api import Requester
 from store.machine.state import Channel
 from store.store import Store

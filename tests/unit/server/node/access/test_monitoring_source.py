@@ -17,7 +17,7 @@ from server.monitoring.source import MonitoringSource
 from server.monitoring.status.facts import Facts, NodeFacts, SnapshotSpace
 from server.monitoring.status.problems.listing import find_problems
 from server.monitoring.status.survey import Survey
-from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, SNAPSHOT_SPACE_INTERVAL_S, NodeMonitoringSource
+from server.node.access.monitoring_source import LAG_SAMPLE_INTERVAL_S, SNAPSHOT_SPACE_INTERVAL_S, NodeMonitoringSource
 from server.node.nats_access import NatsAccess
 from server.node.shutdown import Shutdown
 from server.node.stages import Stages

@@ -1,0 +1,1 @@
+"""Reloads the configuration and the certificates of a running node."""
