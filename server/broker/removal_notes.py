@@ -9,7 +9,7 @@ from math import inf
 from typing import Final
 
 from server.broker.limits import protection
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.config.units import quote
 from server.protocol.data_api import Requester
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX

@@ -8,14 +8,14 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from server.config.channel_limits import (
+from server.config.models.channel_limits import (
     CHANNEL_PLACEHOLDER,
     EffectiveLimits,
     LimitRules,
     is_literal,
     overlap,
 )
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.config.units import quote
 from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD, Sublist
 

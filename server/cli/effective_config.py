@@ -9,13 +9,13 @@ from typing import Any, Final
 from rich.console import Console
 
 from server.admin.terminal.columns import Column, Columns
-from server.config.channel_limits import EffectiveLimits, is_literal
-from server.config.channel_settings import CHANNEL_SETTINGS, ORIGINAL_SETTINGS, ChannelSetting
 from server.config.flag_kind import FlagKind
-from server.config.jetstream import JetStreamOptions
-from server.config.model import Options
-from server.config.nats_tree import lower_keys
+from server.config.models.channel_limits import EffectiveLimits, is_literal
+from server.config.models.jetstream import JetStreamOptions
+from server.config.models.model import Options
 from server.config.ports import ANY_HOST, PORT_RANDOM
+from server.config.syntax.nats_tree import lower_keys
+from server.config.table.channel_settings import CHANNEL_SETTINGS, ORIGINAL_SETTINGS, ChannelSetting
 from server.config.units import format_duration
 from server.extensions.jetstream.client.names import candidates
 from server.nats import address

@@ -9,18 +9,20 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from server.config import isolation, jetstream_routes, nats_jetstream
-from server.config.client_tls import ClientTls
-from server.config.cluster import ClusterOptions
-from server.config.encryption import EncryptionOptions
-from server.config.file_store import FileOptions
-from server.config.files import FileSettings, read_files, read_secret
+from server.config.embedded import jetstream_routes, nats_jetstream
+from server.config.embedded.nats_jetstream import NatsJetStream
 from server.config.flag_kind import FlagKind
-from server.config.jetstream import JetStreamOptions
-from server.config.lexer import FilePosition
-from server.config.model import Evaluation, Options, StoreLimits
-from server.config.nats_jetstream import NatsJetStream
-from server.config.sql import SqlOptions
+from server.config.models.client_tls import ClientTls
+from server.config.models.cluster import ClusterOptions
+from server.config.models.encryption import EncryptionOptions
+from server.config.models.file_store import FileOptions
+from server.config.models.jetstream import JetStreamOptions
+from server.config.models.model import Evaluation, Options, StoreLimits
+from server.config.models.sql import SqlOptions
+from server.config.models.work_queue_checks import check_work_queues, keep_for_warnings
+from server.config.reading import isolation
+from server.config.reading.files import FileSettings, read_files, read_secret
+from server.config.syntax.lexer import FilePosition
 from server.config.targets import (
     CHILD_PREFIX,
     CLUSTERED_TARGET,
@@ -38,7 +40,6 @@ from server.config.targets import (
     TLS_TARGET,
 )
 from server.config.units import SIZE_ALLOWED, parse_size, quote
-from server.config.work_queue_checks import check_work_queues, keep_for_warnings
 from server.errors import OptionError
 from server.nats.embedded import binary
 

@@ -12,8 +12,8 @@ from server.admin.terminal.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
 from server.cli.import_command import KeyFile, new_app, read_key
 from server.cli.printing import fail, print_output
-from server.config.cluster import ClusterOptions
-from server.config.pasted_text import check_path
+from server.config.models.cluster import ClusterOptions
+from server.config.syntax.pasted_text import check_path
 from server.config.units import quote
 from server.errors import DataError, OptionError, ServerError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX

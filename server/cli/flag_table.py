@@ -1,9 +1,9 @@
-"""The server's command line flags, derived from `server/config/option_table.py`."""
+"""The server's command line flags, derived from `server/config/table/option_table.py`."""
 
 from collections.abc import Mapping
 from typing import Final
 
-from server.config.option_table import SECTIONS
+from server.config.table.option_table import SECTIONS
 from server.config.targets import LISTEN_TARGET, ROUTES_TARGET
 
 from .flags import Flag, FlagValue

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from server.config.model import Evaluation, Options
+from server.config.models.model import Evaluation, Options
 from server.errors import ChildError, ConfigError
 from server.nats.embedded import binary
 from server.nats.embedded.command import CONFIG_NAME, ChildConfig, config_text

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from server.config.option_table import BY_TARGET
+from server.config.table.option_table import BY_TARGET
 from server.config.targets import CLUSTERED_TARGET
 from server.errors import OptionError
 

@@ -8,9 +8,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from server.config.file_keys import CHANNELS_TARGET
-from server.config.nats_tree import JETSTREAM_KEY_NAMES, JETSTREAM_OLD_KEY_NAMES
-from server.config.pasted_text import literal_warnings, odd_character, reject_odd_characters
+from server.config.syntax.nats_tree import JETSTREAM_KEY_NAMES, JETSTREAM_OLD_KEY_NAMES
+from server.config.syntax.pasted_text import literal_warnings, odd_character, reject_odd_characters
+from server.config.table.file_keys import CHANNELS_TARGET
 from server.config.targets import (
     CHILD_PREFIX,
     CONFIG_TARGET,

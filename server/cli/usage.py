@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from server.config.file_keys import TLS
 from server.config.flag_kind import FlagKind
-from server.config.option_table import SECTIONS
+from server.config.table.file_keys import TLS
+from server.config.table.option_table import SECTIONS
 from server.version import VERSION
 
 from .flag_table import FLAGS

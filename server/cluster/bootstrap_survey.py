@@ -19,7 +19,7 @@ from raft.membership import Member
 from raft.peers.frame import MAC_BYTES, FrameKind, Header, NodeInfo, decode_frame, decode_info
 from raft.peers.links import HELLO_S, SILENCE_S
 from server.cluster.connection import RaftConnection
-from server.config.cluster import is_node_id
+from server.config.models.cluster import is_node_id
 from server.errors import NatsUnavailableError
 
 OWN_HELLOS: Final = round(SILENCE_S / HELLO_S) + 1

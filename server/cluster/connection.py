@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, Unpack
 
 from server.cluster.subjects import RaftSubjects
-from server.config.cluster import PAYLOAD_RESERVE_BYTES
+from server.config.models.cluster import PAYLOAD_RESERVE_BYTES
 from server.nats.connection import UNJOINED_MIN_BYTES, ConnectOptions
 from server.nats.lines import pub_head_or_log
 from server.nats.link import Link, new_inbox

@@ -21,7 +21,7 @@ from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.step_down import StepDown
-from server.config.cluster import is_node_id
+from server.config.models.cluster import is_node_id
 from server.config.units import quote
 from server.protocol.local_socket import NO_LEADER, encode_reply
 

@@ -9,9 +9,8 @@ import ipaddress
 import re
 from typing import Final, Literal
 
+from server.config.ports import DEFAULT_PORT, PORT_MAX
 from server.errors import OptionError
-
-from .ports import DEFAULT_PORT, PORT_MAX
 
 QueueGroupMode = Literal["auto", "always", "never"]
 

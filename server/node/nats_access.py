@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.nats.connection import ConnectOptions, NatsConnection
 from server.nats.dial import Security
 from server.nats.embedded.supervisor import Supervisor

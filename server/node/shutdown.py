@@ -6,7 +6,7 @@ from typing import Final
 
 import raft.errors
 import store.errors
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import InvariantError, NatsUnavailableError, ServerError
 from server.runtime import descriptors
 from server.storage.damage.advice import with_advice

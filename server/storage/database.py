@@ -13,9 +13,9 @@ from functools import partial
 from pathlib import Path
 
 from raft.journal.log import Log, MemoryLog
-from server.config.channel_limits import LimitRules
-from server.config.model import Options
-from server.config.sql import SqlOptions
+from server.config.models.channel_limits import LimitRules
+from server.config.models.model import Options
+from server.config.models.sql import SqlOptions
 from server.errors import DataError
 from server.storage.directory.location import (
     NOT_CLUSTERED_TEXT,

@@ -4,7 +4,7 @@ import pytest
 
 from server.broker.delivery.redelivery_deadlines import SLACK_NS
 from server.broker.requests.clients import DUPLICATE_PROBE_S
-from server.config.model import Options, StoreLimits
+from server.config.models.model import Options, StoreLimits
 from server.nats.connection import RECONNECT_WAIT_S
 from server.node.leader.leadership import SECOND_SERVER_PROBE_S
 

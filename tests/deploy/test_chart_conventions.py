@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from server.config.files import read_files
+from server.config.reading.files import read_files
 from server.nats.address import Login, parse
 from tests.deploy import kustomization
 from tests.deploy.chart import CHART, notes, render

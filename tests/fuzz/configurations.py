@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 
 from server.cli import effective_config
 from server.cli.evaluate import evaluate
-from server.config import file_keys
-from server.config.file_keys import Key, KeyType
-from server.config.grammar import parse_file
+from server.config.syntax.grammar import parse_file
+from server.config.table import file_keys
+from server.config.table.file_keys import Key, KeyType
 from server.errors import ConfigError
 from server.nats.embedded.command import config_text
 from server.node.component_options import child_config
@@ -213,7 +213,7 @@ def check_verdict(generated: Generated) -> None:
 
 
 def _is_tolerated(generated: Generated, complaint: str) -> bool:
-    """Whether the value is adapted (server/config/nats_adapted.py).
+    """Whether the value is adapted (server/config/reading/nats_adapted.py).
 
     A top-level key that is unknown (O113) or repeated (O143) is also tolerated.
     """

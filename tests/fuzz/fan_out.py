@@ -4,8 +4,8 @@ from random import Random
 from unittest.mock import patch
 
 from server.broker.delivery import dispatcher, pacing
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.node.leader import promotion
 from tests.support.leader.harness import Leader, leading
 

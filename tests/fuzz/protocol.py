@@ -12,7 +12,7 @@ from typing import Final
 
 from hypothesis import strategies as st
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.errors import ProtocolError
 from server.nats import control
 from server.protocol import stan_pb2 as pb

@@ -14,7 +14,7 @@ from typing import Final
 from google.protobuf.message import Message
 from hypothesis import strategies as st
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel, GroupProgress, Progress
 from tests.fuzz import payloads, verdict

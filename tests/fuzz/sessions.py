@@ -17,7 +17,7 @@ from typing import Final
 import pytest
 from hypothesis import strategies as st
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from server.config.grammar import parse_file, plain
-from server.config.lexer import GrammarError
-from server.config.render import render
+from server.config.syntax.grammar import parse_file, plain
+from server.config.syntax.lexer import GrammarError
+from server.config.syntax.render import render
 from tests.support.effort import examples
 from tests.unit.server.config.nats_judge import digest_of, judge, wrapped
 

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import FlagError, parse
-from server.config.file_keys import KEYS, SECTIONS
-from server.config.render import render
+from server.config.syntax.render import render
+from server.config.table.file_keys import KEYS, SECTIONS
 from server.errors import ConfigError
 from tests.support.effort import examples
 

@@ -12,7 +12,7 @@ from typing import Final
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.machine.state import State, Subscription
 

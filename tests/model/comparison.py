@@ -8,8 +8,8 @@ from typing import Final
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from tests.model import retention
 from tests.model.core import Core, Event

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from server.broker.delivery import context as context_module
 from server.broker.delivery import dispatcher as dispatcher_module
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.nats.reader import Message
 from server.node.leader import leadership, promotion
 from server.protocol.dead_letter import DeadLetter

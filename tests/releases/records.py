@@ -23,8 +23,8 @@ from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.promises import Promise, PromiseReason
 from server.broker.limits import protection
 from server.broker.requests import marks
-from server.config.channel_limits import EffectiveLimits
-from server.config.nats_jetstream import Identity
+from server.config.embedded.nats_jetstream import Identity
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.durable_position import DurablePosition
 from server.extensions.jetstream.consumers import naming
 from server.extensions.jetstream.copying import frames

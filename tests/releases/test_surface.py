@@ -18,7 +18,7 @@ from server.admin.main import app
 from server.cli.flag_table import FLAGS
 from server.commands import bench, pub, sub
 from server.commands.command_line import Command
-from server.config.file_keys import ADDRESS_KEYS, CHANNEL_KEYS, KEYS, OWN_KEYS, SECTIONS
+from server.config.table.file_keys import ADDRESS_KEYS, CHANNEL_KEYS, KEYS, OWN_KEYS, SECTIONS
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import fetch, wait_page

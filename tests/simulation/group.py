@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raft.journal.replay import ReplayedLog
 from raft.membership import Member
-from server.config.channel_limits import ChannelLimits
-from server.config.cluster import ClusterOptions
-from server.config.model import Options, StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options, StoreLimits
 
 from .checks import Checks
 from .disk import DiskSpeed, JournalImage

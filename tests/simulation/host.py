@@ -24,7 +24,7 @@ from raft.membership import Member
 from raft.node import RaftNode
 from raft.peers.peers import Network
 from server.cluster.catch_up.copier import MessageCopier
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import JoinError, NatsUnavailableError
 from server.monitoring.node_status import ready
 from server.nats.address import Address

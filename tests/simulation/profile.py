@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
-from server.config.channel_limits import ChannelLimits
+from server.config.models.channel_limits import ChannelLimits
 from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
 from tests.support.checkers.history import Kind
 from tests.support.clocks import speeds

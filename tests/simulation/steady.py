@@ -11,7 +11,7 @@ from itertools import count, permutations
 from random import Random
 from typing import Final, Self
 
-from server.config.channel_limits import ChannelLimits
+from server.config.models.channel_limits import ChannelLimits
 from server.protocol.stan_pb2 import MsgProto
 from tests.support.checkers.history import Kind
 from tests.support.clocks import speeds

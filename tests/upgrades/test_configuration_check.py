@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from server.config.nats_jetstream import SYNC_COST
+from server.config.embedded.nats_jetstream import SYNC_COST
 from tests.support.clients.jetstream import Application
 from tests.support.servers.releases import Release, former
 from tests.support.servers.server_process import ServerProcess

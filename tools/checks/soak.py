@@ -18,7 +18,7 @@ SIMULATION_SEEDS: Final = 10
 STORES: Final = ("postgres", "mysql", "FILE")
 PROPERTIES: Final = (
     "tests/fuzz/test_config_grammar.py tests/fuzz/test_flags.py tests/unit/raft/snapshot/test_transfer.py "
-    "tests/unit/server/config/test_channel_limits.py"
+    "tests/unit/server/config/models/test_channel_limits.py"
 )
 
 ENVIRONMENT: Final = {"TEST_EFFORT": "4", "NATS_STREAMING_MEMORY_LIMIT": "0"}

@@ -16,8 +16,8 @@ from typer.models import ParameterInfo
 
 from server.admin.access import server_config
 from server.admin.main import app
-from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
-from server.config.sql import SOURCE_VARIABLE
+from server.config.models.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.models.sql import SOURCE_VARIABLE
 
 from .markdown import FaultError, block, code, codes, head, table
 

@@ -4,10 +4,11 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from server.cli.flag_table import FLAGS
-from server.config import file_keys, grammar
-from server.config.file_keys import CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
-from server.config.model import Options
-from server.config.option_table import BY_TARGET
+from server.config.models.model import Options
+from server.config.syntax import grammar
+from server.config.table import file_keys
+from server.config.table.file_keys import CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
+from server.config.table.option_table import BY_TARGET
 from server.node.reload.reloader import plan
 
 from .markdown import block, check_described, code, codes, head, table

@@ -5,10 +5,10 @@ from typing import Final
 from server import version
 from server.cli.flag_table import FLAGS
 from server.cli.flags import Flag
-from server.config import isolation
-from server.config.channel_settings import ADDED_SETTINGS
-from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
-from server.config.option_table import SECTIONS
+from server.config.models.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.reading import isolation
+from server.config.table.channel_settings import ADDED_SETTINGS
+from server.config.table.option_table import SECTIONS
 from server.nats.embedded import binary
 from server.runtime import systemd
 from server.storage.file_access import WORKDIR_VARIABLE

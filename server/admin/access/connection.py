@@ -15,7 +15,7 @@ from server.admin.access.retries import REQUEST_TIMEOUT_S, NoLeaderError
 from server.admin.access.server_config import ServerConfig, read_server_config
 from server.admin.terminal.arguments import addresses
 from server.admin.terminal.output import fail
-from server.config.client_tls import ClientTls
+from server.config.models.client_tls import ClientTls
 from server.errors import NatsUnavailableError, ServerError
 from server.nats import control
 from server.nats.address import ALLOWED, AddressError, Login, parse

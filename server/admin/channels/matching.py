@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from server.admin.access.data_requests import DataLink, find_servers
-from server.config.channel_limits import PATTERN_ALLOWED, is_pattern
+from server.config.models.channel_limits import PATTERN_ALLOWED, is_pattern
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_requests import ChannelInfo, NameKind, ReadChannels, ReadNames, ServerInfo

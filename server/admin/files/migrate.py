@@ -10,7 +10,7 @@ import typer
 
 from server.admin.terminal.output import AsJson, DryRun, Yes, confirm, counted, finish_dry_run, show_result
 from server.admin.terminal.summaries import exit_on_error
-from server.config.pasted_text import check_path
+from server.config.syntax.pasted_text import check_path
 from server.storage.migrate import separation
 from server.storage.migrate.separation import Separated
 from stan_common.shell import shell_join

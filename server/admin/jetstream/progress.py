@@ -30,7 +30,7 @@ from server.admin.jetstream.progress_rows import (
 from server.admin.jetstream.status import check_servers, describe_server
 from server.admin.terminal.columns import ALARMING, Column, Columns, short
 from server.admin.terminal.output import AsJson, clean, counted, fail, show, warn
-from server.config.channel_limits import PATTERN_ALLOWED, is_pattern
+from server.config.models.channel_limits import PATTERN_ALLOWED, is_pattern
 from server.config.units import quote
 from server.errors import ServerError
 from server.nats.address import parse

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from server.config.encryption import KEY_VARIABLE, EncryptionOptions
+from server.config.models.encryption import KEY_VARIABLE, EncryptionOptions
 from store.encryption.operator_key import OperatorKey
 
 KeyOption = Annotated[

@@ -21,7 +21,7 @@ from server.broker.delivery.redelivery import TRANSFER_NS, PendingPage, StartRea
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import GroupWindow, MemberWindow
 from server.broker.ingest.open_batch import LiveChannel
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.nats.output_buffer import delivery_frames_to
 from store.entries.holders import Holders
 from store.entries.operations import GroupProgress

@@ -33,7 +33,7 @@ from itertools import islice
 from typing import Final, NamedTuple, Protocol
 
 from server.broker.limits import protection
-from server.config.channel_limits import EffectiveLimits, LimitRules
+from server.config.models.channel_limits import EffectiveLimits, LimitRules
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX, OUTBOX_PREFIX
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import LeaderLimits, Limits

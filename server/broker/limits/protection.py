@@ -12,8 +12,8 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
 
-from server.config.channel_limits import EffectiveLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import EffectiveLimits
+from server.config.models.model import StoreLimits
 from store.entries.operations import LeaderLimits, Limits
 from store.machine.extension_state import VALUE_MAX_BYTES
 from store.machine.state import Channel

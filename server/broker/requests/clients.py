@@ -25,7 +25,7 @@ from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.early_requests import EarlyRequests
 from server.broker.requests.marks import ClientMarks, doubtful_mark, unproven_mark
 from server.broker.shell import Shell
-from server.config.model import Options
+from server.config.models.model import Options
 from server.nats import reserved
 from server.nats.reader import NO_SID, Message
 from server.protocol import names, responses

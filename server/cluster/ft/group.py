@@ -19,7 +19,7 @@ from server.cluster import cluster_pb2
 from server.cluster.ft.active import Active
 from server.cluster.ft.election import Heartbeat
 from server.cluster.ft.standby import Standby
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import FtGroupError
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link

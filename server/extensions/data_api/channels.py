@@ -11,7 +11,7 @@ from typing import Final
 from server.broker.loading import after_load
 from server.broker.removal_steps import first_seq_steps
 from server.broker.requests.administration import RangeRemoval, sends_pings
-from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
+from server.config.models.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from server.extensions.backlog import count_backlog
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.protocol.backlog_requests import Backlog, ReadBacklog

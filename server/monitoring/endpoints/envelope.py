@@ -3,7 +3,7 @@
 from datetime import tzinfo
 from typing import Final
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.json_text import Fields, rfc3339
 from server.monitoring.source import MonitoringSource
 

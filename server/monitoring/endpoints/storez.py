@@ -3,9 +3,9 @@
 from datetime import tzinfo
 from typing import Final
 
-from server.config.channel_limits import EffectiveLimits, LimitRules
-from server.config.channel_settings import ADDED_SETTINGS
-from server.config.model import Options, StoreLimits
+from server.config.models.channel_limits import EffectiveLimits, LimitRules
+from server.config.models.model import Options, StoreLimits
+from server.config.table.channel_settings import ADDED_SETTINGS
 from server.monitoring.counts import totals
 from server.monitoring.json_text import (
     FIELD_US,

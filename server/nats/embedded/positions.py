@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from server.config.render import INDENT
+from server.config.syntax.render import INDENT
 
 from .command import CONFIG_NAME
 

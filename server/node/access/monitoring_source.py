@@ -15,9 +15,9 @@ from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.quorum_loss import QuorumLoss, find_quorum_loss
-from server.config.channel_limits import EffectiveLimits, LimitRules
-from server.config.model import Options
-from server.config.nats_jetstream import NatsJetStream
+from server.config.embedded.nats_jetstream import NatsJetStream
+from server.config.models.channel_limits import EffectiveLimits, LimitRules
+from server.config.models.model import Options
 from server.extensions.jetstream.leadership.former_mirrors import FormerMirrors
 from server.extensions.jetstream.records.status import MirrorOrSource
 from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace

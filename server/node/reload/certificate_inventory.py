@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import OptionError
 from server.monitoring.certificates import CA, CERTIFICATE, JWT, ROUTES, FileInUse
 from server.monitoring.periodic import Periodic

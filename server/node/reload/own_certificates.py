@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from server import clock
-from server.config.model import Options
+from server.config.models.model import Options
 from server.config.units import SECOND_NS, quote
 from server.nats.pem_files import PemFile, named_files
 lazy from server.monitoring.certificates import why_invalid

@@ -14,9 +14,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from server.config.model import Evaluation, Options
+from server.config.models.model import Evaluation, Options
+from server.config.table.unknown_keys import UnknownLimit, suggests
 from server.config.units import quote
-from server.config.unknown_keys import UnknownLimit, suggests
 from server.errors import ChildError, ConfigError, OptionError
 from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, tls_context
 from server.nats.embedded.supervisor import Supervisor

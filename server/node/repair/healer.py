@@ -18,7 +18,7 @@ from typing import Final
 from raft.node import RaftNode
 from server.clock import now_ns
 from server.cluster.step_down import StepDown
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.node_status import ScrubStatus
 from server.node.repair.healing import ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
 from server.storage.damage.files import delete_set_aside

@@ -16,7 +16,7 @@ from raft.snapshot.files import room_to_receive
 from server.clock import monotonic_ns
 from server.cluster.introductions import POLL_ALL, Introduction, parse_introduction
 from server.cluster.subjects import RaftSubjects, verified
-from server.config.cluster import ClusterOptions
+from server.config.models.cluster import ClusterOptions
 from server.config.units import quote
 from server.monitoring.node_status import UNREADABLE
 from server.monitoring.status.facts import NodeFacts, NodeReport

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 
 from raft.node import RaftNode
 from server.cluster.limits import are_confirmed, are_disputed, have_quorum
+from server.config.table.unknown_keys import UnknownLimit
 from server.config.units import quote
-from server.config.unknown_keys import UnknownLimit
 from store.store import Store
 lazy from raft.peers.frame import NodeInfo
 lazy from server.cluster.node import ClusterNode

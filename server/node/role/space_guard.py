@@ -29,7 +29,7 @@ from raft.space import (
     successors_with_room,
 )
 from server.cluster.step_down import StepDown
-from server.config.nats_jetstream import mirrors_to_embedded
+from server.config.embedded.nats_jetstream import mirrors_to_embedded
 from server.config.units import quote
 from server.node.reload.reloader import Reloader
 from server.node.role.routing import ClientRouter

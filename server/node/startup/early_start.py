@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from server.clock import now_ns
-from server.config.model import Options
-from server.config.nats_jetstream import NatsJetStream
+from server.config.embedded.nats_jetstream import NatsJetStream
+from server.config.models.model import Options
 from server.monitoring.http.listener import MonitoringPort, tls_context
 from server.nats.address import parse
 from server.nats.embedded import binary

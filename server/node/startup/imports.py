@@ -13,7 +13,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Final
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.runtime.background import start_in_thread
 
 MONITORING: Final = (

@@ -23,8 +23,8 @@ from raft.membership import Member
 from server.cluster.introductions import POLL_ALL, Introduction, parse_introduction
 from server.cluster.subjects import RaftSubjects, signed, verified
 from server.cluster.takeover_vote import TakeoverBallot, has_won, is_forming, may_join, next_ballot, other_members
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from server.nats.link import Link, new_inbox

@@ -8,7 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final, Self
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.storage.archive.scripts import ArchiveScripts
 from server.storage.space.disk_watch import StorageSpace
 from store.archive.files import DIRECTORY, archived_bytes, part_bytes, unfinished_slices

@@ -4,7 +4,7 @@ from typing import Final
 
 import raft.errors
 import store.errors
-from server.config.model import Options
+from server.config.models.model import Options
 
 REPAIR_ADVICE: Final = "start once with --file_truncate_bad_eof to drop the unreadable data"
 REPLACE_ADVICE: Final = "replace this node with an empty one"

@@ -15,7 +15,7 @@ from typing import Final
 
 import lmdb
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.runtime.logs import output
 from server.runtime.logs.crash import report_crashes
 from server.storage.damage.advice import REPAIR_ADVICE

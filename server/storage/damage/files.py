@@ -19,7 +19,7 @@ from raft.journal.extent import EXTENT_SUFFIX
 from raft.journal.identity import IDENTITY_FILE, SEGMENT_SUFFIX, SPARE_SUFFIX
 from raft.journal.reader import UNSYNCED_FILE
 from raft.membership import Configuration, decode_configuration
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import DataError
 from server.storage.directory.location import DIVERGED_FILE, ClusterRecord, find_set_aside, write_record
 from stan_common.file_checks import exists, glob, is_symlink

@@ -10,7 +10,7 @@ from pathlib import Path
 from raft.journal.frame import read_frames
 from raft.journal.identity import SPARE_SUFFIX
 from raft.journal.reader import read_journal
-from server.config.model import Options
+from server.config.models.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from server.storage.directory.location import RECORD_FILE, DataLocation

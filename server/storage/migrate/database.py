@@ -10,7 +10,7 @@ from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
-from server.config.sql import SqlOptions
+from server.config.models.sql import SqlOptions
 from server.errors import DataError
 from server.storage.migrate.source import OriginalData, ReadOptions, fingerprint, read_cluster
 from server.storage.original_lock import CHANGED_DETAIL, in_use

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from server.config.channel_limits import LimitRules
-from server.config.encryption import EncryptionOptions, KeyText
+from server.config.models.channel_limits import LimitRules
+from server.config.models.encryption import EncryptionOptions, KeyText
 from server.errors import DataError
 from server.storage.original_lock import (
     CLIENTS_FILE,

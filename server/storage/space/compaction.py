@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from server.config.file_store import FileOptions
+from server.config.models.file_store import FileOptions
 from server.storage.space.disk_watch import StorageSpace
 from store.constants import PENDING_MAX_BYTES
 from store.lmdb.backend import DataFileSpace

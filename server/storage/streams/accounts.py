@@ -9,7 +9,7 @@ from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
-from server.config.nats_accounts import GLOBAL_ACCOUNT
+from server.config.embedded.nats_accounts import GLOBAL_ACCOUNT
 from server.config.units import quote
 from server.errors import DataError
 

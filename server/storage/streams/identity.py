@@ -13,8 +13,8 @@ from pathlib import Path
 from string import ascii_lowercase, ascii_uppercase, digits
 from typing import Final
 
-from server.config.nats_jetstream import Identity
-from server.config.render import EnvironmentName, Renderable, render
+from server.config.embedded.nats_jetstream import Identity
+from server.config.syntax.render import EnvironmentName, Renderable, render
 from server.config.units import quote
 from server.errors import DataError
 from stan_common.file_checks import exists, glob

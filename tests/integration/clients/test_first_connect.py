@@ -64,7 +64,7 @@ NEEDED_LATER: Final = {
 
 SLOW_TO_IMPORT: Final = {
     *("dataclasses", "datetime", "decimal", "difflib", "encodings.idna", "inspect", "logging", "secrets", "ssl"),
-    *("server.config.grammar", "server.config.option_table", "server.config.pasted_text"),
+    *("server.config.syntax.grammar", "server.config.table.option_table", "server.config.syntax.pasted_text"),
 }  # fmt: skip
 """Modules that every server needs, but only after its ports are open."""
 

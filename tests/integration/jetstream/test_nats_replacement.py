@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from server.config.encryption import KEY_VARIABLE
+from server.config.models.encryption import KEY_VARIABLE
 from tests.support.clients.jetstream import TIMEOUT_S, Application, payloads, stream_of
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import fetch

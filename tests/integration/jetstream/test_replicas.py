@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import pytest
 
-from server.config.channel_limits import EffectiveLimits
-from server.config.nats_jetstream import Identity
+from server.config.embedded.nats_jetstream import Identity
+from server.config.models.channel_limits import EffectiveLimits
 from server.errors import DataError
 from server.extensions.jetstream.client.api import JetStream, JetStreamError, error_from_reply
 from server.extensions.jetstream.client.replicas import Replicas, require_all_online

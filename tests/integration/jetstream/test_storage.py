@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
-from server.config.isolation import DIRECTORY_VARIABLE
+from server.config.models.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.reading.isolation import DIRECTORY_VARIABLE
 from server.storage.streams.accounts import recorded_accounts
 from tests.support.commands.admin_process import in_process
 from tests.support.monitoring.pages import page

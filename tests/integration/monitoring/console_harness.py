@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, suppress
 
 from aiohttp import ClientSession, web
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.service import Monitoring
 from store.machine.state import State
 from tests.support.monitoring.browser import Page

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 import pytest_asyncio
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.status.view import StatusView
 from server.protocol.bridge_status import BridgeStatus
 from store.entries.operations import CreateChannel

@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from server.admin.files.commit_index import committed_index
-from server.config.client_tls import ClientTls
+from server.config.models.client_tls import ClientTls
 from server.errors import UnavailableError
 from server.nats.address import parse
 from server.nats.dial import DialError, Security, dial

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from server.config.client_tls import ClientTls
+from server.config.models.client_tls import ClientTls
 from server.errors import NatsUnavailableError
 from server.nats.address import Login
 from server.nats.dial import NO_CLIENT_CERTIFICATE, NO_TLS, Security, build_security

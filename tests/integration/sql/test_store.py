@@ -8,7 +8,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from server.config.encryption import KEY_VARIABLE
+from server.config.models.encryption import KEY_VARIABLE
 from server.protocol import stan_pb2 as pb
 from store.sql.database import Database
 from store.sql.source import parse_source

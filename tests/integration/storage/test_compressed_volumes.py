@@ -12,8 +12,8 @@ from random import Random
 
 import pytest
 
-from server.config.encryption import KEY_VARIABLE
-from server.config.model import Options
+from server.config.models.encryption import KEY_VARIABLE
+from server.config.models.model import Options
 from server.protocol import stan_pb2 as pb
 from server.storage.migrate.takeover import Takeover
 from store.files.room import NoRoomError

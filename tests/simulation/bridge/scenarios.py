@@ -5,7 +5,7 @@ from copy import copy
 from typing import Any
 from unittest.mock import patch
 
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.extensions.jetstream.client.reading import HEARTBEAT_MAX_S, PULL_EXPIRY_NS
 from server.extensions.jetstream.sources import source
 from server.protocol import stan_pb2 as pb

@@ -8,9 +8,9 @@ from typing import Any, Final, Self
 from server.admin.access.data_requests import DataLink
 from server.admin.jetstream.status import collect
 from server.admin.jetstream.verify import compare
-from server.config.channel_limits import ChannelLimits
-from server.config.jetstream import JetStreamOptions
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.jetstream import JetStreamOptions
+from server.config.models.model import StoreLimits
 from server.errors import ServerError
 from server.nats.address import Address
 from server.nats.dial import Security

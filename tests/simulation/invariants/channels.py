@@ -5,7 +5,7 @@ from math import inf
 from server.broker.channels import Channels
 from server.broker.limits.in_effect import LimitsInEffect, LimitState
 from server.broker.limits.protection import REMOVING_LIMITS
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 
 
 def check_channels(channels: Channels) -> None:

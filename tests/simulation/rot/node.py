@@ -8,7 +8,7 @@ from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.node.app import Server
 from server.storage.damage.crashes import check_earlier_run
 from server.storage.directory.location import ClusterRecord, find_set_aside, write_record

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.leadership.connection import JetStreamConnection
 from server.nats.dial import Security

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.subjects import Subjects
 from tests.support.leader.harness import CLUSTER_ID

@@ -21,7 +21,7 @@ from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Applied, Outcome, Unknown
 from server.broker.ingest.parser import IngestParser
 from server.broker.retention.limit_warnings import LimitWarnings
-from server.config.model import Options, StoreLimits
+from server.config.models.model import Options, StoreLimits
 from server.errors import InvariantError, NatsUnavailableError
 from server.monitoring.source import DeliveryStatistics
 from server.node.extensions import build_extensions

@@ -12,9 +12,9 @@ from server.broker.limits.in_effect import applicable_limits
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUpCounts
 from server.cluster.catch_up.progress import CatchUpProgress
-from server.config.channel_limits import ChannelLimits, EffectiveLimits
-from server.config.cluster import ClusterOptions
-from server.config.model import Options, StoreLimits
+from server.config.models.channel_limits import ChannelLimits, EffectiveLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options, StoreLimits
 from server.monitoring.node_status import NodeStatus, ScrubStatus, ServerState
 from server.monitoring.source import Dispatchers, Internals, NodeTraffic, StorageLayout
 from store.machine.state import State

@@ -3,7 +3,7 @@
 import asyncio
 from pathlib import Path
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.storage.opening import open_data
 from store.machine.state import State, Subscription
 from tests.support.original.store import OriginalStore

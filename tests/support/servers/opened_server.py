@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import NoReturn
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.node.app import Server
 from server.node.startup.early_start import EarlyStart
 from server.runtime.loop_timing import TimedSelector

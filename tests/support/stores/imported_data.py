@@ -3,8 +3,8 @@
 import asyncio
 
 from raft.membership import Member, decode_configuration
-from server.config.encryption import EncryptionOptions
-from server.config.model import Options
+from server.config.models.encryption import EncryptionOptions
+from server.config.models.model import Options
 from server.storage.opening import open_data
 
 QUIET = lambda _done, _total: None  # noqa: E731

@@ -9,7 +9,7 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.config.model import Evaluation
+from server.config.models.model import Evaluation
 from tests.support.compose_file import read_compose, read_nodes
 
 ROOT = Path(__file__).parents[3]

@@ -12,11 +12,11 @@ import typer
 
 from server.admin.main import app
 from server.cli.flag_table import FLAGS
-from server.config import nats_section, streaming_section
-from server.config.channel_limits import ChannelLimits, EffectiveLimits
-from server.config.file_keys import CHANNEL_KEYS, CHANNELS_TARGET, CHILD_KEYS, KEYS, OWN_KEYS, SECTIONS
-from server.config.grammar import parse_file
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits, EffectiveLimits
+from server.config.models.model import StoreLimits
+from server.config.reading import nats_section, streaming_section
+from server.config.syntax.grammar import parse_file
+from server.config.table.file_keys import CHANNEL_KEYS, CHANNELS_TARGET, CHILD_KEYS, KEYS, OWN_KEYS, SECTIONS
 from server.config.units import HOUR_NS
 from server.monitoring.metrics.exposition import Metric, MetricType
 from server.monitoring.metrics.prometheus import METRICS

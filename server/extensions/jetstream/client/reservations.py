@@ -6,9 +6,9 @@ information shows only the former. What is unknown counts as free, so a predicte
 
 from typing import Final
 
-from server.config.model import Options
-from server.config.nats_jetstream import Identity, mirrors_to_embedded
-from server.config.nats_tree import lower_keys
+from server.config.embedded.nats_jetstream import Identity, mirrors_to_embedded
+from server.config.models.model import Options
+from server.config.syntax.nats_tree import lower_keys
 from server.errors import Cause, ServerError
 from server.extensions.jetstream.client.streams import Info, nats_version
 from server.protocol.migration_requests import Reservation

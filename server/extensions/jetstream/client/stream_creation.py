@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.config.units import quote
 from server.extensions.jetstream.client import core_subscribers, names
 from server.extensions.jetstream.client.api import (

@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple, Self
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.errors import Cause, ServerError
 from server.extensions.jetstream.client.replicas import Replicas
 from server.extensions.jetstream.records.states import finished_settings

@@ -10,7 +10,7 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
-from server.config.nats_jetstream import fsyncs_each_write
+from server.config.embedded.nats_jetstream import fsyncs_each_write
 from server.errors import Cause, RequestError, ServerError
 from server.extensions.jetstream.client import stream_limits, streams
 from server.extensions.jetstream.client.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStream, JetStreamError, stream_info

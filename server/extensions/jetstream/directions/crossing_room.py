@@ -8,7 +8,7 @@ the other side lacks to its end, and must not exceed its *capacity*. Only `short
 import math
 from typing import Final, NamedTuple
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.jetstream.client import stream_limits
 from server.extensions.jetstream.client.api import RECORD_OVERHEAD_BYTES
 from server.extensions.jetstream.client.streams import Info

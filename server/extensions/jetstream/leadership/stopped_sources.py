@@ -6,7 +6,7 @@ Such a channel refuses publishes by its state alone. Without its source, its sub
 from collections.abc import Iterator
 from typing import Final
 
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.config.units import quote
 from server.errors import Cause
 from server.extensions.jetstream.records.binding import Binding, binding_of

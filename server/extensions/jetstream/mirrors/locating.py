@@ -6,8 +6,8 @@ from dataclasses import replace
 from functools import partial
 
 from server.broker.loading import until_loaded
-from server.config.channel_limits import EffectiveLimits
-from server.config.nats_jetstream import Identity, mirrors_to_embedded
+from server.config.embedded.nats_jetstream import Identity, mirrors_to_embedded
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.jetstream.client.api import CLUSTER_UNAVAILABLE, JetStreamError
 from server.extensions.jetstream.client.stream_creation import find_or_create, foreign_error
 from server.extensions.jetstream.client.streams import CLUSTER_KEY, Info, channel_of, claim, metadata_of

@@ -12,7 +12,7 @@ import logging
 from contextlib import suppress
 from typing import Final
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.errors import Cause
 from server.extensions.jetstream.client.api import NOT_CONNECTED, POLL_INTERVAL_S, JetStreamError, stream_info
 from server.extensions.jetstream.client.stream_creation import Destination

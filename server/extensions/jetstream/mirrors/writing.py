@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from server.broker.loading import until_loaded
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.jetstream.client.api import NOT_CONNECTED, RECORD_OVERHEAD_BYTES, JetStreamError
 from server.extensions.jetstream.client.stream_limits import growth_of
 from server.extensions.jetstream.client.streams import Info

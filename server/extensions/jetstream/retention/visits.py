@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from server.broker.loading import read_loaded
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.errors import ServerError
 from server.extensions.jetstream.client.api import stream_info
 from server.extensions.jetstream.consumers.watch import MovedConsumers

@@ -8,7 +8,7 @@ import logging
 from functools import lru_cache
 from typing import Final
 
-from server.config.channel_limits import is_literal
+from server.config.models.channel_limits import is_literal
 from server.config.units import quote
 from server.extensions.jetstream.client.api import JetStream, JetStreamError
 from server.extensions.jetstream.client.streams import Info

@@ -81,7 +81,7 @@ def imported_with(modules: Iterable[str]) -> set[str]:
 def test_commands_that_ask_a_server_import_neither_raft_nor_cryptography():
     targets = [target for name, target in COMMANDS.items() if name not in OPENING_FILES]
     modules = [f"server.admin.{target.partition(':')[0]}" for target in targets]
-    on_demand = ["server.config.files", "server.nats.link"]  # for STAN_SERVER_CONFIG and local://
+    on_demand = ["server.config.reading.files", "server.nats.link"]  # for STAN_SERVER_CONFIG and local://
     assert imported_with([*modules, *on_demand]) & {"raft", "pysyncobj", "cryptography"} == set()
 
 

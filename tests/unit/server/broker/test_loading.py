@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.errors import NotLoadedError

@@ -2,9 +2,9 @@
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.cluster import ClusterOptions
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import StoreLimits
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Receipt
 from server.extensions.outbox.protocol import VERSION, subject_prefix

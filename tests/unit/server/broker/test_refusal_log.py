@@ -4,8 +4,8 @@ import logging
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.config.units import quote
 from server.nats.reader import Message
 from server.protocol import responses

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 from server.broker import removal_steps
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.extensions.data_api import channels, republishing
 from server.protocol.dead_letter import DeadLetter
 from tests.support.leader.data_requests import answers, ask, send

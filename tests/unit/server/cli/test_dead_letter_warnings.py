@@ -3,8 +3,8 @@
 import pytest
 
 from server.cli.dead_letter_warnings import NAMES_MAX, warnings
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 
 DROPPED = "Messages are dropped after max_deliveries, because dead_letters is not set for: "
 UNLISTED = "Dead letters cannot be stored, because their channel is not in this server's store_limits.channels: "

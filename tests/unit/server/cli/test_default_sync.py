@@ -7,7 +7,7 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.config.nats_jetstream import fsyncs_each_write, has_default_sync
+from server.config.embedded.nats_jetstream import fsyncs_each_write, has_default_sync
 from server.node.component_options import child_config
 
 FILE = "-st FILE -dir d"

@@ -11,8 +11,8 @@ from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.cli.main import main
-from server.config.channel_settings import CHANNEL_SETTINGS
-from server.config.model import Options
+from server.config.models.model import Options
+from server.config.table.channel_settings import CHANNEL_SETTINGS
 
 FILE = """
 listen: "127.0.0.1:-1"

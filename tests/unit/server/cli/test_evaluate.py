@@ -7,8 +7,8 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS, is_enabled
 from server.cli.flags import FlagError, parse
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.config.targets import HELP_TARGET
 from server.errors import OptionError
 

@@ -8,7 +8,7 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.config.model import Evaluation
+from server.config.models.model import Evaluation
 from server.errors import OptionError
 from tests.support.servers.server_process import REPOSITORY
 

@@ -7,17 +7,17 @@ from pydantic import SecretStr
 
 from server.cli.flag_table import FLAGS
 from server.cli.flags import Flag
-from server.config.client_tls import ClientTls
-from server.config.cluster import ClusterOptions
-from server.config.encryption import EncryptionOptions
-from server.config.file_keys import CHANNELS_TARGET, KEYS, OWN_KEYS
-from server.config.file_keys import SECTIONS as FILE_SECTIONS
-from server.config.file_store import FileOptions
 from server.config.flag_kind import FlagKind
-from server.config.jetstream import JetStreamOptions
-from server.config.model import Options, StoreLimits
-from server.config.option_table import SECTIONS
-from server.config.sql import SqlOptions
+from server.config.models.client_tls import ClientTls
+from server.config.models.cluster import ClusterOptions
+from server.config.models.encryption import EncryptionOptions
+from server.config.models.file_store import FileOptions
+from server.config.models.jetstream import JetStreamOptions
+from server.config.models.model import Options, StoreLimits
+from server.config.models.sql import SqlOptions
+from server.config.table.file_keys import CHANNELS_TARGET, KEYS, OWN_KEYS
+from server.config.table.file_keys import SECTIONS as FILE_SECTIONS
+from server.config.table.option_table import SECTIONS
 from server.config.targets import (
     CHILD_PREFIX,
     CLUSTERED_TARGET,

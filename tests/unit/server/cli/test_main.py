@@ -19,7 +19,7 @@ import raft.errors
 import store.errors
 from server.cli.main import main
 from server.cli.usage import usage_text
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import UnavailableError
 from server.runtime.logs import output
 from server.version import VERSION

@@ -9,7 +9,7 @@ from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.cli.nats_check import without_unknown_keys
-from server.config.model import Evaluation
+from server.config.models.model import Evaluation
 from server.node.component_options import child_config
 
 CLUSTERED = "-st file -dir d -clustered"

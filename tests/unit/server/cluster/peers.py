@@ -17,8 +17,8 @@ from server.cluster.connection import RaftConnection
 from server.cluster.node import ClusterNode
 from server.cluster.step_down import StepDown
 from server.cluster.subjects import RaftSubjects
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.nats.address import Login, parse
 from server.nats.dial import Security
 from server.storage.opening import NodeStorage, open_data

@@ -10,7 +10,7 @@ import pytest
 from server.cluster import bootstrap
 from server.cluster.bootstrap import SERVER_ID_MAX_BYTES, announce_bootstrap
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
-from server.config.cluster import ClusterOptions
+from server.config.models.cluster import ClusterOptions
 from server.errors import AnotherBootstrapError, JoinError
 from store.entries.operations import FEATURE_LEVEL
 from tests.support.network.nats_process import NatsProcess

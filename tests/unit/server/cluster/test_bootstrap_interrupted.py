@@ -6,7 +6,7 @@ import pytest
 
 from raft.consensus import admission
 from server.cluster import bootstrap
-from server.config.cluster import ClusterOptions
+from server.config.models.cluster import ClusterOptions
 from tests.support.network.nats_process import NatsProcess
 from tests.unit.server.cluster.peers import Peer, until
 

@@ -12,7 +12,7 @@ from raft.peers import links
 from raft.peers.frame import FrameKind, Header, NodeInfo, encode_frame, encode_info
 from server.cluster import bootstrap
 from server.cluster.bootstrap_survey import OWN_HELLOS, BootstrapSurvey
-from server.config.cluster import ClusterOptions
+from server.config.models.cluster import ClusterOptions
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.raw_nats import RawNats
 from tests.unit.server.cluster.peers import Peer, until

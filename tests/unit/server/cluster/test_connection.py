@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from server.cluster.connection import FLUSH_BYTES
-from server.config.cluster import PAYLOAD_RESERVE_BYTES
+from server.config.models.cluster import PAYLOAD_RESERVE_BYTES
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.raw_nats import RawNats
 from tests.unit.server.cluster.peers import barrier, connected, until

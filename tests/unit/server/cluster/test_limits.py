@@ -7,8 +7,8 @@ import pytest
 from raft.membership import Member
 from raft.peers.frame import NodeInfo
 from server.cluster.limits import are_disputed, digest_of, limits_mismatch_warning
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 
 A, B, C, STRANGER = (Member(node_id, "00" * 8) for node_id in "abcs")
 

@@ -10,7 +10,7 @@ import pytest_asyncio
 
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.members import peers_reply
-from server.config.cluster import ClusterOptions, is_node_id
+from server.config.models.cluster import ClusterOptions, is_node_id
 from tests.support.clocks.moved_loop import MovedLoop
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.raw_nats import NoRespondersError, RawNats

@@ -10,8 +10,8 @@ import pytest
 
 from raft.state_machine import PreparedSnapshot
 from server.cluster.snapshots import Snapshots
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.storage.opening import NodeStorage, open_data
 from store.errors import StoreError
 from store.files.directory import SNAPSHOT_DIRECTORY

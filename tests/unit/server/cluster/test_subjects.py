@@ -1,7 +1,7 @@
 import pytest
 
 from server.cluster.subjects import RaftSubjects
-from server.config.cluster import RESERVED_NODE_IDS
+from server.config.models.cluster import RESERVED_NODE_IDS
 
 
 @pytest.mark.spec("O403", "O408", "O430", "O441")

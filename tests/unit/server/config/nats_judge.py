@@ -11,7 +11,7 @@ from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 
-from server.config.nats_tree import PlainValue
+from server.config.syntax.nats_tree import PlainValue
 from server.nats.embedded.binary import find
 
 TIMEOUT_S = 20.0

@@ -4,7 +4,7 @@ import json
 from collections import Counter
 from typing import Any
 
-from server.config.model import Options, StoreLimits
+from server.config.models.model import Options, StoreLimits
 from server.monitoring.disk import report
 from server.monitoring.disk.growth import ChannelGrowth
 from server.monitoring.source import StorageLayout

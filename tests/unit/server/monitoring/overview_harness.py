@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics, PeerStatistics
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.console.statistics import Overview
 from server.monitoring.source import DeliveryStatistics, StorageStatistics
 from server.monitoring.status.view import StatusView

@@ -4,7 +4,7 @@ import json
 from array import array
 from datetime import timedelta, timezone
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.console.statistics import RateHistory
 from server.monitoring.endpoints.streaming import StreamingEndpoints
 from server.monitoring.status.view import StatusView

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.commands import connection_options
 
 

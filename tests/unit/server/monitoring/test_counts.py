@@ -5,7 +5,7 @@ import json
 import pytest
 
 from server.broker.delivery.progress import UNREPORTED_MAX
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.monitoring.counts import SLICE_SIZE, Totals, lost_count, totals
 from server.monitoring.endpoints.subscriptions import SubscriptionWriter

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.http.listener import MonitoringPort
 from server.monitoring.service import Monitoring
 from tests.support.monitoring.source import MonitoringSource

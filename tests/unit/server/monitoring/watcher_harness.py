@@ -3,7 +3,7 @@
 import json
 from unittest.mock import Mock
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.endpoints.channelsz import channel_fragments
 from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
 from server.monitoring.status.problems.listing import find_problems

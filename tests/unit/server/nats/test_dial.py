@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from server.config.client_tls import ClientTls
+from server.config.models.client_tls import ClientTls
 from server.errors import OptionError
 from server.nats.address import Address, Login, parse
 from server.nats.credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from server.config.client_tls import ClientTls
+from server.config.models.client_tls import ClientTls
 from server.nats import lobby as lobby_module
 from server.nats.address import Login, parse
 from server.nats.dial import Security, build_security

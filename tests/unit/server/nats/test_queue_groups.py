@@ -2,8 +2,8 @@
 
 import pytest
 
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.config.nats_urls import QueueGroupMode
 from server.errors import OptionError
 from server.nats.queue_groups import QueueGroups

@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from server.config.client_tls import ClientTls
+from server.config.models.client_tls import ClientTls
 from server.errors import OptionError
 from server.nats import tls
 from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server

@@ -12,8 +12,8 @@ import pytest_asyncio
 from raft.errors import NotLeaderError
 from raft.node import RaftNode
 from server.cluster.node import ClusterNode
-from server.config.cluster import ClusterOptions
-from server.config.model import Evaluation, Options, StoreLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Evaluation, Options, StoreLimits
 from server.nats.connection import NatsConnection
 from server.node import app, launch
 from server.node.leader.leadership import Leadership

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.config.cluster import ClusterOptions
-from server.config.model import Options, StoreLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options, StoreLimits
 from server.node.banner import (
     READY_LINE,
     RECOVERING_LINE,

@@ -11,7 +11,7 @@ ROOT = Path(__file__).parents[4]
 PROGRAM = """
 import sys
 from unittest.mock import MagicMock
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.node.extensions import build_extensions
 from server.node.launch import _import_server
 

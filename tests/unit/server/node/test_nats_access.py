@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.node.nats_access import NatsAccess
 from server.node.shutdown import Shutdown
 

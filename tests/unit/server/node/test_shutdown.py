@@ -5,7 +5,7 @@ import asyncio
 import lmdb
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import InvariantError
 from server.node.shutdown import EXIT_FATAL, Shutdown
 from store.errors import StoreError, WriteError

@@ -10,9 +10,9 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
-from server.config.isolation import DIRECTORY_VARIABLE
-from server.config.model import Evaluation
+from server.config.models.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.models.model import Evaluation
+from server.config.reading.isolation import DIRECTORY_VARIABLE
 from server.errors import DataError, OptionError
 from server.nats.embedded import binary
 from server.node.component_options import child_config

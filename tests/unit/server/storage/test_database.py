@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 from pydantic import SecretStr
 
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
-from server.config.sql import SqlOptions
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
+from server.config.models.sql import SqlOptions
 from server.errors import DataError
 from server.storage.database import connect, open_clustered, open_standalone
 from server.storage.directory.location import NOT_CLUSTERED_TEXT

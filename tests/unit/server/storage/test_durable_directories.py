@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from server.config.model import Options
-from server.config.nats_jetstream import Identity
+from server.config.embedded.nats_jetstream import Identity
+from server.config.models.model import Options
 from server.storage.file_access import create_directory
 from server.storage.new_directory import NewDirectory
 from server.storage.opening import open_data

@@ -11,7 +11,7 @@ import pytest
 from raft.constants import SEGMENT_MIN_BYTES
 from raft.errors import SyncFailedError
 from raft.journal.files import open_journal
-from server.config.model import Options
+from server.config.models.model import Options
 from server.storage.opening import open_data
 from store.archive.files import SliceWriter
 from store.archive.slices import ArchiveSlice

@@ -6,8 +6,8 @@ from contextlib import nullcontext
 
 import pytest
 
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.errors import DataError
 from server.storage.file_access import (
     WORKDIR_VARIABLE,

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from raft.journal.alignment import align_journal
-from server.config.model import Options
+from server.config.models.model import Options
 from server.storage import file_watch
 from server.storage.file_watch import FileLoss, FileWatch, loss_of
 from server.storage.opening import NodeStorage, open_data

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from raft.errors import RaftError
-from server.config.cluster import ClusterOptions
-from server.config.file_store import FileOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.file_store import FileOptions
+from server.config.models.model import Options
 from server.errors import DataError
 from server.storage.directory.location import JOURNAL_DIRECTORY
 from server.storage.opening import auto_sync, is_synced, open_data

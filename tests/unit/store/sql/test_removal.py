@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from pydantic import SecretStr
 
-from server.config.sql import SqlOptions
+from server.config.models.sql import SqlOptions
 from server.storage.migrate.database import opened as opened_for_import
 from server.storage.migrate.source import ReadOptions
 from store.encryption.ciphers import Cipher

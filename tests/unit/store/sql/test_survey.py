@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 from pydantic import SecretStr
 
-from server.config.model import Options, StoreLimits
-from server.config.sql import SqlOptions
+from server.config.models.model import Options, StoreLimits
+from server.config.models.sql import SqlOptions
 from server.storage.database import open_standalone
 from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from tests.support.leader.harness import leading
 
 

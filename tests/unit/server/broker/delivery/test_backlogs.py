@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from store.constants import READ_AHEAD_BYTES
 from store.errors import NotLoadedError, UnreachableError
 from store.lmdb.backend import LmdbBackend

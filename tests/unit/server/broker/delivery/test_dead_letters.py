@@ -7,8 +7,8 @@ import pytest
 
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dead_lettering import GIVE_UP_MAX, DeadLettering
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.responses import TOO_MANY_CHANNELS
 from store.entries.operations import Append, GroupProgress, Progress

@@ -5,7 +5,7 @@ from collections import deque
 import pytest
 
 from server.broker.delivery import fan_out
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from tests.fuzz.fan_out import transcript
 from tests.support.effort import seeds
 from tests.support.leader.delivery_attempts import NEVER_NS, limits

@@ -4,8 +4,8 @@ import pytest
 
 from server.broker.delivery import context as context_module
 from server.broker.delivery import dispatcher as dispatcher_module
-from server.config.file_store import FileOptions
-from server.config.model import StoreLimits
+from server.config.models.file_store import FileOptions
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.persistence.reads import StoreReader
 from tests.support.leader.harness import damage, leading

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from server.broker.delivery import dispatcher as dispatcher_module
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from tests.support.clocks.moved_loop import NS
 from tests.support.effort import seeds

@@ -6,7 +6,7 @@ import pytest
 
 from server.broker.delivery.context import DeliveryContext
 from server.broker.requests.administration import Administration
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol.data_api import Requester
 from store.entries.operations import Expire
 from tests.support.leader.harness import MAX_PAYLOAD, leading

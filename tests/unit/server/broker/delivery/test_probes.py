@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.delivery.probes import REPEATS_PER_TICK
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from tests.support.leader.harness import leading
 

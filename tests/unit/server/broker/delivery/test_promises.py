@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from tests.support.leader.delivery_attempts import KINDS, NEVER_NS, request
 from tests.support.leader.harness import leading
 

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol.responses import OUTCOME_UNKNOWN
 from server.protocol.subjects import Subjects
 from tests.support.leader.delivery_attempts import KINDS, NEVER_NS, given_up, letters, limits

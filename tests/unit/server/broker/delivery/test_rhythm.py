@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from server.broker.delivery import dispatcher as dispatcher_module
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol.subjects import Subjects
 from tests.support.clocks.moved_loop import NS
 from tests.support.leader.harness import CLUSTER_ID, damage, leading

@@ -5,7 +5,7 @@ import gc
 import pytest
 
 from server.broker.delivery.dispatcher import Dispatcher
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Progress
 from tests.support.leader.harness import damage, leading

@@ -8,8 +8,8 @@ import pytest
 
 from server.broker.ingest.parser import IngestObserver
 from server.broker.requests.partition import PUBLISH, ChannelRequest
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubMsg
 from tests.support.effort import seeds

@@ -4,8 +4,8 @@ import pytest
 
 from server.broker.ingest import pub_acks
 from server.broker.requests.partition import PUBLISH, ChannelRequest
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol.responses import FULL_CHANNEL, NOT_LEADER, OUTCOME_UNKNOWN
 from server.protocol.stan_pb2 import PubMsg

@@ -6,7 +6,7 @@ import pytest
 
 from server.broker.limits import protection
 from server.broker.limits.in_effect import TRANSITIONS, LimitEvent, LimitsInEffect, LimitState, applicable_limits
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX, OUTBOX_PREFIX
 from store.entries.operations import LeaderLimits, Limits
 

@@ -7,8 +7,8 @@ import pytest
 
 from server.broker.channels import Channels
 from server.broker.limits import protection
-from server.config.model import StoreLimits
-from server.config.work_queue_checks import KEEP_FOR_MAX_BYTES
+from server.config.models.model import StoreLimits
+from server.config.models.work_queue_checks import KEEP_FOR_MAX_BYTES
 from server.protocol.responses import FULL_CHANNEL
 from store.entries.operations import SetExtensionState
 from tests.support.leader.harness import leading

@@ -9,7 +9,7 @@ import pytest
 
 from server.broker.limits import protection
 from server.cluster.limits import are_confirmed
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from store.entries.operations import NO_LIMITS
 from store.machine.state import Channel
 from tests.support.effort import sized

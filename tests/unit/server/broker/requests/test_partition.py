@@ -6,8 +6,8 @@ import pytest
 
 from server.broker.requests.partition import PUBLISH, SUBSCRIBE
 from server.cluster.partitioning.missed_connects import MissedConnects
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.leader.harness import CLUSTER_ID, Client, Leader, assert_ended, leading

@@ -4,7 +4,7 @@ import pytest
 
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.ingest.parser import REQUEST_WORK, WORK_BUDGET
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.node.leader.proposer import BATCH_MAX_BYTES
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb

@@ -6,7 +6,7 @@ from server.broker.channels import ChannelBridge, Uncopied
 from server.broker.removal_steps import STEP_MESSAGES
 from server.broker.requests.administration import Administration
 from server.broker.retention.holds import holds
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
 from store.entries.operations import Expire

@@ -4,7 +4,7 @@ import pytest
 
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS
 from server.broker.retention import arrivals
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from tests.support.leader.harness import leading
 

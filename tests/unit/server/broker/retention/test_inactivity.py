@@ -5,8 +5,8 @@ from unittest.mock import patch
 import pytest
 
 from server.broker.retention.inactivity import SEARCH_MAX_COUNT
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.protocol.dead_letter import DeadLetter

@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.retention.limit_warnings import LimitWarnings, limits_exceeded, limits_replaced
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.entries.operations import NO_LIMITS, LeaderLimits, Limits
 from store.machine.state import Channel

@@ -5,7 +5,7 @@ import pytest
 from server.broker.queue_mark import DEPARTURES_KEY, NAMES_MAX, POSITIONS_MAX, Departures, Position, position_key
 from server.broker.requests.administration import Administration
 from server.broker.retention.work_queues import POSITION_HOLD_S, WorkQueues
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
 from store.entries.operations import SetExtensionState

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from server.broker.retention import room
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol.responses import FULL_CHANNEL
 from store.entries.operations import Append, Expire
 from store.errors import CorruptionError

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from server.broker.channels import Uncopied
-from server.config.channel_limits import ChannelLimits
-from server.config.cluster import ClusterOptions
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import StoreLimits
 from server.extensions.data_api import republishing
 from server.extensions.outbox.outbox_pb2 import Author, Batch, Receipt
 from server.extensions.outbox.protocol import VERSION, subject_prefix

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Expire
 from store.errors import CorruptionError, NotLoadedError

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from server.config.sql import SqlOptions
+from server.config.models.sql import SqlOptions
 from server.runtime.background import start_in_thread
 from server.storage.database import DatabaseLock, connect
 from store.errors import DatabaseError, LockLostError

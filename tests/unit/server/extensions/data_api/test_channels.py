@@ -2,8 +2,8 @@
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.extensions.data_api.channels import PURGE_BUDGET_NS, REPLY_MAX_CHANNELS
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.extensions.data_api import republishing
 from server.protocol import responses
 from server.protocol.dead_letter import DeadLetter

@@ -1,6 +1,6 @@
 """The request that lists a server's channels and its `mirror` and `source` entries."""
 
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from tests.support.leader.data_requests import ask
 from tests.support.leader.harness import leading
 

@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.requests import administration
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.leader.data_requests import answers, ask, refusal, send

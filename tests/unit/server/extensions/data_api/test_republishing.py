@@ -4,8 +4,8 @@ import pytest
 
 from server.admin.access.retries import REQUEST_TIMEOUT_S
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.extensions.data_api import republishing
 from server.extensions.data_api.republishing import (
     CHUNK_MAX_COUNT,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.extensions.data_api.service import BARRIER
 from server.protocol import responses
 from server.protocol.data_requests import MoveChannel, MoveDurable, MoveStatus

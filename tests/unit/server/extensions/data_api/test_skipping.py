@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from tests.support.leader.data_requests import ask, refusal
 from tests.support.leader.harness import leading
 

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.console.details import DETAILS, MESSAGES, ROWS_MAX
 from server.monitoring.metrics.channels import channel_metric_fragments
 from store.errors import NotLoadedError

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raft.space import SpaceLevel
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.monitoring.disk.forecast import Demand, Outlook, SpaceLeft, ceiling, forecast, storage_cost
 from server.monitoring.disk.growth import Trend
 from server.storage.space.disk_watch import space_on

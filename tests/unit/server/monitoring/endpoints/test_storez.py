@@ -2,9 +2,9 @@
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.cluster import ClusterOptions
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import StoreLimits
 from store.machine.state import State
 from tests.unit.server.monitoring.page_harness import busy, page, source_of, text_of
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.monitoring.endpoints.subscriptions import FORMAT_US, SLICE_SIZE, SubscriptionWriter
 from store.entries.operations import (
     CloseClient,

@@ -13,8 +13,8 @@ from server.broker.channels import ChannelBridge
 from server.broker.recent_counts import RECENT_NS, RecentRefusals, RefusedWrite
 from server.clock import monotonic_ns
 from server.cluster.feature_level import FeatureLevel
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.monitoring.certificates import CERTIFICATE, FileInUse
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import Options, StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import Options, StoreLimits
 from server.monitoring.status.backlogs import LOADS_MAX
 from server.monitoring.status.survey import Survey
 from server.monitoring.status.watch import StatusWatch

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.monitoring.source import StorageLayout
 from server.monitoring.status.backup_memory import BackupMemory
 from server.monitoring.status.backup_time import ClusterBackup

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from server.broker.delivery.redelivery import Redelivery
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.monitoring.status.activities import reported
 from server.monitoring.status.activity import Activity

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.monitoring.console.details import DETAILS
 from server.monitoring.metrics.channels import channel_metric_fragments

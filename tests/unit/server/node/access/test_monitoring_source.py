@@ -10,8 +10,8 @@ from raft.journal.writer import MemoryWriter
 from raft.node.statistics import NodeStatistics
 from raft.snapshot.files import SnapshotFiles
 from server.broker.recent_counts import RECENT_NS, REFUSALS_MAX
-from server.config.channel_limits import ChannelLimits
-from server.config.model import Options, StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import Options, StoreLimits
 from server.monitoring.node_status import ServerState
 from server.monitoring.source import MonitoringSource
 from server.monitoring.status.facts import Facts, NodeFacts, SnapshotSpace

@@ -20,8 +20,8 @@ import pytest
 import server
 import store
 from server.broker.delivery import queue_group, router
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.protocol.data_api import subject
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.entries.operations import CloseClient

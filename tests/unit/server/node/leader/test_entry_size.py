@@ -5,9 +5,9 @@ import json
 import pytest
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
-from server.config.channel_limits import ChannelLimits
-from server.config.cluster import ClusterOptions
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import StoreLimits
 from server.extensions.outbox.outbox_pb2 import Batch
 from server.extensions.outbox.protocol import VERSION, subject_prefix
 from server.extensions.outbox.service import Outboxes

@@ -7,7 +7,7 @@ import pytest
 
 from raft.node.proposals import Applied
 from server.broker.delivery.router import DeliveryRouter
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.errors import AnotherServerError, RequestError
 from server.node.leader import promotion
 from server.protocol import responses

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS

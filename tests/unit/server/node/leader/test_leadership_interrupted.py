@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime import time_slices

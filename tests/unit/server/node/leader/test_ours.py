@@ -5,7 +5,7 @@ import re
 import pytest
 
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Append, GroupProgress, Progress, Subscribe

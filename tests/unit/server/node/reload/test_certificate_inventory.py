@@ -8,9 +8,9 @@ import pytest
 import trustme
 from cryptography.x509 import ExtendedKeyUsageOID as Usage
 
-from server.config.client_tls import ClientTls
-from server.config.model import Options
-from server.config.sql import SqlOptions
+from server.config.models.client_tls import ClientTls
+from server.config.models.model import Options
+from server.config.models.sql import SqlOptions
 from server.monitoring.certificates import (
     CA,
     CERTIFICATE,

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import Evaluation, Options, StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import Evaluation, Options, StoreLimits
 from server.errors import OptionError
 from server.node.nats_access import NatsAccess
 from server.node.reload.reloader import STOPPING, Reloader, plan

@@ -2,8 +2,8 @@
 
 import pytest
 
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
+from server.config.models.channel_limits import ChannelLimits
+from server.config.models.model import StoreLimits
 from server.monitoring.source import NodeTraffic
 from server.nats.dial import Security
 from server.node.role.routing import ClientRouter

@@ -10,7 +10,7 @@ from raft.constants import BALLAST_BYTES
 from raft.journal import files
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from raft.node import RaftNode
-from server.config.model import Options
+from server.config.models.model import Options
 from server.node.role.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
 from server.node.stream_storage import StreamStorage
 from server.storage.opening import open_data

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, is_served
 from tests.support.servers.opened_server import opened

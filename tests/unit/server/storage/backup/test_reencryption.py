@@ -12,9 +12,9 @@ from pydantic import SecretStr
 
 from raft.constants import SEGMENT_MIN_BYTES
 from raft.journal.log import LogEntry
-from server.config.encryption import EncryptionOptions
-from server.config.model import Options
-from server.config.sql import SqlOptions
+from server.config.models.encryption import EncryptionOptions
+from server.config.models.model import Options
+from server.config.models.sql import SqlOptions
 from server.errors import DataError
 from server.storage.backup.create import Notes, current_timestamp, write_backup
 from server.storage.backup.reencryption import compact_directory, reencrypt, reencrypt_database

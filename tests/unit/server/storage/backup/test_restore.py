@@ -14,8 +14,8 @@ import pytest
 from raft.errors import RecoveryError
 from raft.journal.alignment import align_journal
 from raft.membership import Member, decode_configuration
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.errors import BackupError, DataError, OptionError
 from server.extensions.jetstream.records.binding import BINDING_KEY
 from server.storage.backup.restore import restore

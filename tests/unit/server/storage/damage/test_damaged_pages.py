@@ -16,9 +16,9 @@ from types import SimpleNamespace
 import pytest
 
 from raft.membership import decode_configuration
-from server.config.encryption import EncryptionOptions
-from server.config.file_store import FileOptions
-from server.config.model import Options
+from server.config.models.encryption import EncryptionOptions
+from server.config.models.file_store import FileOptions
+from server.config.models.model import Options
 from server.protocol.stan_pb2 import MsgProto
 from server.storage.backup.salvage import back_up_survivor
 from server.storage.migrate.exporting import ExportOptions, export_data

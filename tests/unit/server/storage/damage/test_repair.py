@@ -9,10 +9,10 @@ import pytest
 
 import raft.errors
 import store.errors
-from server.config.cluster import ClusterOptions
-from server.config.encryption import EncryptionOptions
-from server.config.file_store import FileOptions
-from server.config.model import Options, StoreLimits
+from server.config.models.cluster import ClusterOptions
+from server.config.models.encryption import EncryptionOptions
+from server.config.models.file_store import FileOptions
+from server.config.models.model import Options, StoreLimits
 from server.errors import DataError
 from server.storage.damage.advice import with_advice
 from server.storage.damage.repair_option import MARKER_FILE, REPEATED_TEXT

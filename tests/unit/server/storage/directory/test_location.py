@@ -18,8 +18,8 @@ from raft.engine import CONFIGURATION, NO_OP
 from raft.history import EntryId
 from raft.journal.files import open_journal
 from raft.membership import Configuration, Member
-from server.config.cluster import ClusterOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.model import Options
 from server.errors import DataError
 from server.storage.damage.files import DamagedNodeError, delete_set_aside, set_aside
 from server.storage.directory.location import (

@@ -15,9 +15,9 @@ import pytest
 from raft.errors import JournalInUseError
 from raft.journal.files import open_journal
 from raft.journal.identity import read_identity
-from server.config.cluster import ClusterOptions
-from server.config.encryption import EncryptionOptions
-from server.config.model import Options
+from server.config.models.cluster import ClusterOptions
+from server.config.models.encryption import EncryptionOptions
+from server.config.models.model import Options
 from server.errors import DataError
 from server.storage.backup.restore import restore
 from server.storage.directory.pairing import DATA_PATH_FILE, find_tokens, write_data_path

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.storage.directory.location import find_data_paths
 from server.storage.migrate.takeover import Takeover
 from tests.support.stores.imported_data import QUIET, imported

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.model import StoreLimits
+from server.config.models.model import StoreLimits
 from server.errors import DataError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened

@@ -5,7 +5,7 @@ import json
 import pytest
 from pydantic import SecretStr
 
-from server.config.sql import SqlOptions
+from server.config.models.sql import SqlOptions
 from server.errors import DataError
 from server.storage.migrate import database
 from server.storage.migrate.importing import examine, import_data

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from server.config.cluster import ClusterOptions
+from server.config.models.cluster import ClusterOptions
 from server.errors import DataError
 from server.storage.migrate.importing import PROGRESS_FILE, examine, import_data
 from server.storage.migrate.source import ReadOptions, opened

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from server.config.model import Options
+from server.config.models.model import Options
 from server.errors import DataError
 from server.storage.backup.restore import restore
 from server.storage.migrate import separation

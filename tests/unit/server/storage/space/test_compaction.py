@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.config.file_store import FileOptions
+from server.config.models.file_store import FileOptions
 from server.storage.space.compaction import RECLAIM_RETRY_S, compactor, is_due, repeats_failure, should_reclaim
 from store.lmdb.backend import DataFileSpace
 

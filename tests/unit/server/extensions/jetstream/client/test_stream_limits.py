@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.jetstream.client.stream_limits import growth_of, limit_changes, raised_limits
 from server.extensions.jetstream.client.streams import Info
 

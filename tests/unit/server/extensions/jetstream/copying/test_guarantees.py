@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.jetstream.copying.guarantees import Guarantees, differences, evictions
 
 LIMITS = EffectiveLimits(max_subs=0, max_msgs=100, max_bytes=1000, max_age_ns=0, max_inactivity_ns=0)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.jetstream.directions.crossing_room import (
     STEP_MAX,
     append_room,

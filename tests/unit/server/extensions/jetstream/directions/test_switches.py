@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.extensions.jetstream.directions.crossing_room import Chunk
 from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.records.states import CLOSED, SOURCED, phase_of

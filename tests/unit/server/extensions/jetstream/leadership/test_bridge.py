@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.channels import Uncopied
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.extensions.jetstream.client.api import RETRY_DELAYS_S, JetStream
 from server.extensions.jetstream.records.binding import CHECKPOINT_KEY, Binding, binding_of
 from server.extensions.jetstream.records.crossing import CROSSING_KEY, Crossing

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.extensions.jetstream.leadership.stopped_sources import NOT_CONFIGURED, startup_refusal
 from server.extensions.jetstream.records.binding import Binding
 from server.extensions.jetstream.records.states import SOURCED

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from server.broker.channels import ChannelBridge
-from server.config.jetstream import JetStreamOptions
+from server.config.models.jetstream import JetStreamOptions
 from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream.requests.commands import handlers
 from server.extensions.jetstream.requests.reports import (

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.config.channel_limits import EffectiveLimits
+from server.config.models.channel_limits import EffectiveLimits
 from server.extensions.jetstream.client.stream_limits import is_purged
 from server.extensions.jetstream.retention.purge_rules import first_wanted, is_worth_purging
 

@@ -1,0 +1,1 @@
+"""Defines the models that hold the server's options, and validates their values."""

@@ -1,0 +1,70 @@
+"""Refuses settings of the embedded NATS server that `nats-server -t` accepts but that cannot work (O622). Pure.
+
+A value of the wrong type is left to nats-server, which reports it.
+"""
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from server.config.syntax.nats_tree import MAX_PENDING_BYTES, lower_keys, max_payload
+from server.config.units import parse_duration, quote
+from server.errors import OptionError
+
+_NATS_DEFAULTS: Final = {"max_payload": 1024 * 1024, "max_pending": 64 * 1024 * 1024}
+"""The values that nats-server uses if `max_payload` or `max_pending` is 0, in bytes."""
+
+PAYLOAD_MIN_BYTES: Final = 100
+"""Minimum `max_payload`. A connect response is never smaller, so no client could connect with less."""
+
+_LISTENERS: Final = ("cluster", "gateway", "leaf", "leafnodes", "websocket", "ws")
+_ADVERTISE_KEYS: Final = ("advertise", "cluster_advertise", "leafnode_advertise")
+_HOST_PORT: Final = re.compile(r"(\[[^\[\]]*\]|[^:\[\]]*)(:\s*[+-]?[0-9]+\s*)?")
+
+
+def limits_connections(settings: Mapping[str, object]) -> bool:
+    """Return whether the NATS settings include `max_connections`, under either of its names."""
+    return any(key.lower() in ("max_connections", "max_conn") for key in settings)
+
+
+def check_nats_settings(settings: Mapping[str, object]) -> None:
+    """Raise OptionError if the size limits, the ping interval or an advertised address cannot work."""
+    _check_sizes(settings)
+    interval = settings.get("ping_interval")
+    with suppress(ValueError):
+        if isinstance(interval, str) and parse_duration(interval) < 0:
+            raise OptionError(f"ping_interval must be positive, got {quote(interval)}", option="ping_interval")
+    _check_advertised("client_advertise", settings.get("client_advertise"))
+    for name in _LISTENERS:
+        section = lower_keys(settings.get(name))
+        if section.get("port") or section.get("listen"):
+            for key in _ADVERTISE_KEYS:
+                _check_advertised(f"{name}.{key}", section.get(key))
+
+
+def _check_sizes(settings: Mapping[str, object]) -> None:
+    payload = max_payload(settings)
+    if payload is not None and payload < PAYLOAD_MIN_BYTES:
+        raise OptionError(
+            f"max_payload must be at least {PAYLOAD_MIN_BYTES} bytes, got {payload}: clients could not connect",
+            option="max_payload",
+        )
+    pending = settings.get("max_pending", MAX_PENDING_BYTES) or _NATS_DEFAULTS["max_pending"]
+    if payload is None and settings.get("max_payload", 0) == 0:
+        payload = _NATS_DEFAULTS["max_payload"]
+    if payload is not None and type(pending) is int and payload > pending:
+        raise OptionError(
+            f"max_payload ({payload}) cannot be higher than max_pending ({pending}): "
+            "lower max_payload or raise max_pending",
+            option="max_payload",
+        )
+
+
+def _check_advertised(name: str, value: object) -> None:
+    if isinstance(value, str) and _HOST_PORT.fullmatch(value) is None:
+        shown = quote(value.rpartition("@")[2])
+        raise OptionError(
+            f"{name} must be host or host:port, without a scheme and with an IPv6 address in brackets, got {shown}",
+            option=name,
+        )

@@ -1,0 +1,1 @@
+"""Reads configuration files into streaming settings and NATS settings."""

@@ -1,0 +1,1 @@
+"""Parses and writes the syntax of NATS configuration files."""

@@ -1,0 +1,1 @@
+"""Declares every option with its flags, configuration keys, type and default."""
