@@ -3,7 +3,8 @@
 from random import Random
 from unittest.mock import patch
 
-from server.broker.delivery import dispatcher, pacing
+from server.broker.delivery import dispatcher
+from server.broker.delivery.clients import pacing
 from server.config.models.channel_limits import ChannelLimits
 from server.config.models.model import StoreLimits
 from server.node.leader import promotion

@@ -5,12 +5,12 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, run_state_machine_as_test
 
-from server.broker.delivery import retry_rules
-from server.broker.delivery.attempts import SubscriberBuffer
-from server.broker.delivery.pending import PendingMessages
-from server.broker.delivery.probes import Probes
-from server.broker.delivery.promises import Promises
-from server.broker.delivery.reservations import Reservations
+from server.broker.delivery.clients.probes import Probes
+from server.broker.delivery.clients.reservations import Reservations
+from server.broker.delivery.redelivery import retry_rules
+from server.broker.delivery.redelivery.attempts import SubscriberBuffer
+from server.broker.delivery.redelivery.pending import PendingMessages
+from server.broker.delivery.redelivery.promises import Promises
 from tests.model.machine import DeliveryMachine
 from tests.model.poisoned import Scenario, check_scenario, scenarios
 from tests.model.rules import Condition, DisagreementError, Rules

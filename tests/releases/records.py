@@ -19,8 +19,8 @@ from raft.journal import extent, frame, identity, record, sealing
 from raft.journal.log import BASE_COMMAND
 from raft.membership import Member
 from server.broker import queue_mark
-from server.broker.delivery.pending import PendingMessages
-from server.broker.delivery.promises import Promise, PromiseReason
+from server.broker.delivery.redelivery.pending import PendingMessages
+from server.broker.delivery.redelivery.promises import Promise, PromiseReason
 from server.broker.limits import protection
 from server.broker.requests import marks
 from server.config.embedded.nats_jetstream import Identity

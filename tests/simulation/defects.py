@@ -21,10 +21,10 @@ from raft.peers.drops import DropReason
 from raft.peers.frame import Header
 from raft.peers.peers import Peers
 from raft.peers.session import LinkSession
+from server.broker.delivery.clients.probes import Probes
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
-from server.broker.delivery.dead_lettering import DeadLettering
-from server.broker.delivery.probes import Probes
-from server.broker.delivery.promises import Promises
+from server.broker.delivery.redelivery.dead_lettering import DeadLettering
+from server.broker.delivery.redelivery.promises import Promises
 from server.broker.ingest import parser
 from server.broker.ingest.parser import IngestParser
 from server.broker.requests.partition import Partition

@@ -409,10 +409,10 @@ def simulated(world: Simulation) -> Iterator[None]:
         }
     if limit := world.profile.transit_bytes:
         replacements |= {
-            "server.broker.delivery.pacing.EVIDENCE_BYTES": limit,
-            "server.broker.delivery.pacing.EVIDENCE_NS": 0,
-            "server.broker.delivery.pacing.LIMIT_MIN_BYTES": limit,
-            "server.broker.delivery.pacing.LIMIT_MAX_BYTES": 4 * limit,
+            "server.broker.delivery.clients.pacing.EVIDENCE_BYTES": limit,
+            "server.broker.delivery.clients.pacing.EVIDENCE_NS": 0,
+            "server.broker.delivery.clients.pacing.LIMIT_MIN_BYTES": limit,
+            "server.broker.delivery.clients.pacing.LIMIT_MAX_BYTES": 4 * limit,
         }
     with speeds.forced(world.profile.speeds), ExitStack() as stack:
         for target, value in replacements.items():

@@ -18,8 +18,8 @@ from itertools import groupby, pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 from unittest.mock import patch
 
-from server.broker.delivery.subscriber import Subscriber
-from server.broker.delivery.trials import Trials
+from server.broker.delivery.clients.subscriber import Subscriber
+from server.broker.delivery.redelivery.trials import Trials
 from server.protocol.stan_pb2 import MsgProto
 from tests.support.checkers.history import Acked, Calm, Leaving, Outcome, Recording, Requested
 

@@ -6,10 +6,10 @@ from typing import Any, Final
 
 from server.broker.channels import Channels
 from server.broker.delivery.ages import PendingAges
+from server.broker.delivery.clients.probes import Probes
+from server.broker.delivery.clients.reservations import Reservations
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
-from server.broker.delivery.probes import Probes
 from server.broker.delivery.progress import ProgressQueue
-from server.broker.delivery.reservations import Reservations
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.trace import Trace

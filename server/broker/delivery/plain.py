@@ -3,11 +3,11 @@
 import logging
 from collections.abc import Iterator
 
+from server.broker.delivery.clients.subscriber import Subscriber
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.redelivery import StartReason
+from server.broker.delivery.redelivery.redelivery import StartReason
 from server.broker.delivery.redelivery_deadlines import RANGE_MAX
-from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.open_batch import LiveChannel
 from server.nats.output_buffer import delivery_frames

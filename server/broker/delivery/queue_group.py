@@ -14,11 +14,11 @@ from itertools import compress, count, cycle, islice
 from typing import Final
 
 from server.broker.delivery.active_role import ActiveRole
+from server.broker.delivery.clients.subscriber import Subscriber
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_MESSAGES, Dispatcher
 from server.broker.delivery.member_choice import Candidate, MemberChoice
-from server.broker.delivery.redelivery import TRANSFER_NS, PendingPage, StartReason
-from server.broker.delivery.subscriber import Subscriber
+from server.broker.delivery.redelivery.redelivery import TRANSFER_NS, PendingPage, StartReason
 from server.broker.ingest.ack_windows import GroupWindow, MemberWindow
 from server.broker.ingest.open_batch import LiveChannel
 from server.config.models.channel_limits import EffectiveLimits

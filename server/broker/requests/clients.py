@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
-from server.broker.delivery.probes import Probes
+from server.broker.delivery.clients.probes import Probes
 from server.broker.heartbeats import HeartbeatSender
 from server.broker.ingest.batches import Done
 from server.broker.outgoing_requests import OutgoingRequests

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from server.broker.delivery.clients.subscriber import Subscriber
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.parser import IngestParser
 from server.config.units import quote
 from server.nats.reader import Message

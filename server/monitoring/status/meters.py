@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.promises import PromiseReason
+from server.broker.delivery.redelivery.promises import PromiseReason
 from server.broker.ingest.ack_windows import GroupWindow
 from server.config.units import SECOND_NS
 from server.monitoring import consumers

@@ -6,7 +6,7 @@ blocked its only thread. Only a "no responders" status rules out the last cause,
 
 from typing import Final
 
-from server.broker.delivery.subscriber import ClientContact, Subscriber
+from server.broker.delivery.clients.subscriber import ClientContact, Subscriber
 
 from .stuck import GRACE_NS, is_late
 

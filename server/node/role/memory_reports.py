@@ -4,7 +4,7 @@ import asyncio
 from typing import Final
 
 from raft.node import RaftNode
-from server.broker.delivery.pacing import Memory
+from server.broker.delivery.clients.pacing import Memory
 from server.runtime.timer import RepeatingTimer
 from stan_common.memory_budget import MIB
 

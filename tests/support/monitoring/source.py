@@ -7,7 +7,7 @@ from typing import Any
 
 from server.broker.channels import Channels
 from server.broker.delivery.ages import PendingAges
-from server.broker.delivery.promises import Promise, PromiseReason
+from server.broker.delivery.redelivery.promises import Promise, PromiseReason
 from server.broker.limits.in_effect import applicable_limits
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUpCounts

@@ -2,8 +2,8 @@
 
 import pytest
 
-from server.broker.delivery.pacing import LIMIT_MIN_BYTES
-from server.broker.delivery.probes import PROBE, Probes
+from server.broker.delivery.clients.pacing import LIMIT_MIN_BYTES
+from server.broker.delivery.clients.probes import PROBE, Probes
 from tests.support.leader.harness import leading
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.broker.delivery.redelivery import Redelivery
+from server.broker.delivery.redelivery.redelivery import Redelivery
 from server.config.models.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.monitoring.status.activities import reported

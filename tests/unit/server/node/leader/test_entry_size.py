@@ -127,7 +127,7 @@ def test_publishes_that_waited_for_their_clients_connect_are_divided_among_entri
     ("size", "count"), [(MIB - 4096, 12), pytest.param(16 * MIB - 4096, 3, marks=pytest.mark.full)]
 )
 def test_dead_letters_that_are_due_together_are_divided_among_entries_with_their_acks(monkeypatch, size, count):
-    monkeypatch.setattr("server.broker.delivery.attempts.SubscriberBuffer.is_attempt", lambda *_: True)
+    monkeypatch.setattr("server.broker.delivery.redelivery.attempts.SubscriberBuffer.is_attempt", lambda *_: True)
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         allow_largest_messages(leader)
         for number in range(count):

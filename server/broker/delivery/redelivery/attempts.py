@@ -9,9 +9,9 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Final
 
-from server.broker.delivery.pending import DeliveryHistory
+from server.broker.delivery.clients.subscriber import LONG_AGO_NS
+from server.broker.delivery.redelivery.pending import DeliveryHistory
 from server.broker.delivery.redelivery_deadlines import SLACK_NS
-from server.broker.delivery.subscriber import LONG_AGO_NS
 
 ACK_PERIODS: Final = 16
 """The number of periods per ack wait in a subscriber's history of acks, which keeps only one item per period."""

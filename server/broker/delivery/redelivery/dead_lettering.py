@@ -10,9 +10,9 @@ from functools import partial
 from typing import Final
 
 from server.broker.delivery.context import DeliveryContext
-from server.broker.delivery.pending import PendingMessages
-from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.progress import acknowledgement
+from server.broker.delivery.redelivery.pending import PendingMessages
+from server.broker.delivery.redelivery.port import DispatcherPort
 from server.broker.delivery.redelivery_deadlines import BACKOFF_MIN_NS, Deadline
 from server.broker.recent_counts import ConsumerNames
 from server.protocol.dead_letter import DeadLetter

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from server.broker.delivery.context import DeliveryContext
-from server.broker.delivery.port import DispatcherPort
+from server.broker.delivery.redelivery.port import DispatcherPort
 from server.broker.delivery.redelivery_deadlines import RANGE_MAX
 from server.protocol.responses import NOT_LEADER, OUTCOME_UNKNOWN
 from store.entries.operations import SetDelays

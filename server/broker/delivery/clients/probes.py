@@ -18,10 +18,10 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final
 
-from server.broker.delivery import pacing
 from server.broker.delivery.alarms import Alarm, Alarms
-from server.broker.delivery.memory_share import MemoryShare
-from server.broker.delivery.subscriber import (
+from server.broker.delivery.clients import pacing
+from server.broker.delivery.clients.memory_share import MemoryShare
+from server.broker.delivery.clients.subscriber import (
     LONG_AGO_NS,
     ClientContact,
     Probe,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.delivery.probes import REPEATS_PER_TICK
+from server.broker.delivery.clients.probes import REPEATS_PER_TICK
 from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from tests.support.leader.harness import leading

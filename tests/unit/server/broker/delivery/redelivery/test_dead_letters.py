@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
-from server.broker.delivery.dead_lettering import GIVE_UP_MAX, DeadLettering
+from server.broker.delivery.redelivery.dead_lettering import GIVE_UP_MAX, DeadLettering
 from server.config.models.channel_limits import ChannelLimits
 from server.config.models.model import StoreLimits
 from server.protocol.dead_letter import DeadLetter
@@ -20,7 +20,7 @@ from tests.support.leader.timeline import Timeline
 @pytest.fixture(autouse=True)
 def _every_delivery_is_an_attempt(monkeypatch):
     """Count every delivery as an attempt. test_retry_rules.py covers the real rule."""
-    monkeypatch.setattr("server.broker.delivery.attempts.SubscriberBuffer.is_attempt", lambda *_: True)
+    monkeypatch.setattr("server.broker.delivery.redelivery.attempts.SubscriberBuffer.is_attempt", lambda *_: True)
 
 
 @pytest.mark.spec("B276")

@@ -15,8 +15,8 @@ from enum import IntEnum
 from itertools import islice
 from typing import Final
 
-from server.broker.delivery.promises import stored_promise
-from server.broker.delivery.subscriber import LONG_AGO_NS
+from server.broker.delivery.clients.subscriber import LONG_AGO_NS
+from server.broker.delivery.redelivery.promises import stored_promise
 from store.machine.state import Consumer
 
 SUSPECT_AT: Final = 2

@@ -6,8 +6,8 @@ In a *trial*, a message that may be crashing its subscribers is delivered alone,
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.delivery.probes import Probes
-from server.broker.delivery.subscriber import ClientContact, Subscriber
+from server.broker.delivery.clients.probes import Probes
+from server.broker.delivery.clients.subscriber import ClientContact, Subscriber
 
 CHECKS_PER_STEP: Final = 128
 """The most subscriptions that one step examines when checking that a client is idle before a trial."""

@@ -7,7 +7,13 @@ from dataclasses import dataclass
 import pytest
 
 from server.broker.delivery import context
-from server.broker.delivery.pacing import EVIDENCE_BYTES, LIMIT_MIN_BYTES, REPORT_LAG_S, memory_margin, memory_share
+from server.broker.delivery.clients.pacing import (
+    EVIDENCE_BYTES,
+    LIMIT_MIN_BYTES,
+    REPORT_LAG_S,
+    memory_margin,
+    memory_share,
+)
 from stan_common.memory_budget import MIB
 from tests.support.leader.harness import Leader, leading
 

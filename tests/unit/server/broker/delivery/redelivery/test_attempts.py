@@ -84,7 +84,7 @@ def test_at_the_search_limit_a_backoff_counts_towards_max_deliveries_only_if_not
     leader, group, count, expected, monkeypatch
 ):
     """The server checks only a few older messages to see whether the subscriber is busy with one."""
-    monkeypatch.setattr("server.broker.delivery.retry_rules.SEARCH_MAX", 2)
+    monkeypatch.setattr("server.broker.delivery.redelivery.retry_rules.SEARCH_MAX", 2)
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=10)
     me.publish("foo", count)

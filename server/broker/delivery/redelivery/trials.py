@@ -12,12 +12,12 @@ from heapq import heappop, heappush
 from typing import Final
 
 from server.broker.delivery.alarms import NEVER_NS
-from server.broker.delivery.pending import PendingMessages, PendingState
-from server.broker.delivery.port import DispatcherPort
-from server.broker.delivery.probes import QUIET_NS, Probes
+from server.broker.delivery.clients.probes import QUIET_NS, Probes
+from server.broker.delivery.clients.reservations import Reservations
+from server.broker.delivery.clients.subscriber import Subscriber
+from server.broker.delivery.redelivery.pending import PendingMessages, PendingState
+from server.broker.delivery.redelivery.port import DispatcherPort
 from server.broker.delivery.redelivery_deadlines import RANGE_MAX, SLACK_NS, Deadline
-from server.broker.delivery.reservations import Reservations
-from server.broker.delivery.subscriber import Subscriber
 
 WIDEN_INTERVAL_NS: Final = 1_000_000_000
 """The interval at which the number of suspects that a subscriber may have in flight doubles, while none crashes."""

@@ -18,14 +18,14 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from server.broker.delivery.attempts import SubscriberBuffer
-from server.broker.delivery.dead_lettering import DeadLettering
-from server.broker.delivery.pending import SUSPECT_AT, DeliveryHistory, PendingMessages, PendingState
-from server.broker.delivery.port import DispatcherPort
-from server.broker.delivery.promises import Promise, PromiseReason, Promises
+from server.broker.delivery.clients.subscriber import LONG_AGO_NS, Subscriber
+from server.broker.delivery.redelivery.attempts import SubscriberBuffer
+from server.broker.delivery.redelivery.dead_lettering import DeadLettering
+from server.broker.delivery.redelivery.pending import SUSPECT_AT, DeliveryHistory, PendingMessages, PendingState
+from server.broker.delivery.redelivery.port import DispatcherPort
+from server.broker.delivery.redelivery.promises import Promise, PromiseReason, Promises
+from server.broker.delivery.redelivery.trials import Trials
 from server.broker.delivery.redelivery_deadlines import MERGE_NS, RANGE_MAX, SLACK_NS, Deadline, backoff_ns
-from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
-from server.broker.delivery.trials import Trials
 from server.broker.ingest.ack_windows import GroupWindow
 
 SEARCH_MAX: Final = 2048

@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import Protocol
 
+from server.broker.delivery.clients.subscriber import Subscriber
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.progress import LogPosition
 from server.broker.delivery.redelivery_deadlines import RedeliveryDeadlines
-from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import Window
 from server.broker.recent_counts import GivenUp
 from server.config.models.channel_limits import EffectiveLimits

@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from server.broker.delivery.memory_share import MemoryShare
-from server.broker.delivery.pacing import EVIDENCE_BYTES
-from server.broker.delivery.subscriber import ClientContact
+from server.broker.delivery.clients.memory_share import MemoryShare
+from server.broker.delivery.clients.pacing import EVIDENCE_BYTES
+from server.broker.delivery.clients.subscriber import ClientContact
 from stan_common.memory_budget import MIB
 from tests.support.checkers.memory_table import CELLS, Cell
 

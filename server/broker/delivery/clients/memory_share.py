@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.delivery import pacing
-from server.broker.delivery.pacing import ClientBacklogs, Memory
-from server.broker.delivery.subscriber import LONG_AGO_NS, ClientContact
+from server.broker.delivery.clients import pacing
+from server.broker.delivery.clients.pacing import ClientBacklogs, Memory
+from server.broker.delivery.clients.subscriber import LONG_AGO_NS, ClientContact
 
 logger = logging.getLogger(__name__)
 

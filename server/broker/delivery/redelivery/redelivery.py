@@ -11,10 +11,12 @@ from typing import Any, Final
 
 from server.broker.delivery.active_role import ActiveRole
 from server.broker.delivery.alarms import NEVER_NS
-from server.broker.delivery.pending import SUSPECT_AT
-from server.broker.delivery.port import DispatcherPort
-from server.broker.delivery.probes import Probes
-from server.broker.delivery.promises import stored_promise
+from server.broker.delivery.clients.probes import Probes
+from server.broker.delivery.clients.subscriber import LONG_AGO_NS, Subscriber
+from server.broker.delivery.redelivery.pending import SUSPECT_AT
+from server.broker.delivery.redelivery.port import DispatcherPort
+from server.broker.delivery.redelivery.promises import stored_promise
+from server.broker.delivery.redelivery.retry_rules import InheritedMessages, Retries
 from server.broker.delivery.redelivery_deadlines import (
     FIRST_EPOCH,
     RANGE_MAX,
@@ -22,9 +24,7 @@ from server.broker.delivery.redelivery_deadlines import (
     Deadline,
     next_periodic_deadline,
 )
-from server.broker.delivery.retry_rules import InheritedMessages, Retries
 from server.broker.delivery.scheduler import Scheduler
-from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from store.entries.message import redelivered, timestamp_ns
 from store.machine.state import QueueGroup
 

@@ -1,0 +1,1 @@
+"""Redelivers unacknowledged messages, and applies backoffs, `max_deliveries` and dead-lettering to them."""
