@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from server.storage.backup.reencryption import reencrypt
 from server.storage.backup.salvage import back_up_survivor
 from server.storage.migrate.exporting import ExportOptions, export_data
+from server.storage.reencryption import reencrypt
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.room import NoRoomError

@@ -44,7 +44,7 @@ def kill(frame, event, _argument):
         if frame.f_back.f_code.co_filename.endswith("conversion.py"):
             os.kill(os.getpid(), signal.SIGKILL)
 
-import server.storage.backup.reencryption
+import server.storage.reencryption
 sys.setprofile(kill)
 app(sys.argv[2:])
 """

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from server.storage.backup.reencryption import reencrypt
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from server.storage.migrate.exporting import ExportOptions, export_data
 from server.storage.new_directory import Clustered
+from server.storage.reencryption import reencrypt
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.ownership import Owner, keep_owner, owner_of

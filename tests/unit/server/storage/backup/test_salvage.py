@@ -11,12 +11,12 @@ from raft.errors import JournalInUseError, RaftError
 from raft.journal.files import open_journal
 from raft.journal.identity import lock_directory, read_identity
 from server.errors import DataError
-from server.storage.backup.reencryption import reencrypt
 from server.storage.backup.restore import restore
 from server.storage.backup.salvage import back_up_survivor
 from server.storage.backup.verify import verify
 from server.storage.directory.release import record_release
 from server.storage.new_directory import Clustered
+from server.storage.reencryption import reencrypt
 from server.version import VERSION
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import open_key_file

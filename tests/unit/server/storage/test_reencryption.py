@@ -17,10 +17,10 @@ from server.config.models.model import Options
 from server.config.models.sql import SqlOptions
 from server.errors import DataError
 from server.storage.backup.create import Notes, current_timestamp, write_backup
-from server.storage.backup.reencryption import compact_directory, reencrypt, reencrypt_database
 from server.storage.backup.restore import restore
 from server.storage.directory.location import find_data_paths
 from server.storage.opening import NodeStorage, open_data
+from server.storage.reencryption import compact_directory, reencrypt, reencrypt_database
 from server.storage.streams.encryption import reencrypt_streams
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
