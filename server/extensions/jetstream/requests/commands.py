@@ -10,7 +10,7 @@ from server.errors import RequestError, ServerError
 from server.extensions.jetstream.durables.move_back import roll_back
 from server.extensions.jetstream.leadership.bridge import Bridge
 from server.extensions.jetstream.requests.durable_moves import move_durable, plan_move
-from server.extensions.jetstream.requests.handover import hand_over
+from server.extensions.jetstream.requests.finish import hand_over
 from server.extensions.jetstream.requests.publisher_moves import PublisherMoves
 from server.extensions.jetstream.requests.reports import BridgeReports
 from server.extensions.jetstream.requests.verification import Verification

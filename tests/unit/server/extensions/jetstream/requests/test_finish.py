@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from server.config.models.channel_limits import EffectiveLimits
-from server.extensions.jetstream.requests.handover import can_erase_jobs, settings_for
+from server.extensions.jetstream.requests.finish import can_erase_jobs, settings_for
 
 LIMITS = EffectiveLimits(max_subs=0, max_msgs=0, max_bytes=100, max_age_ns=0, max_inactivity_ns=0)
 UNLIMITED = {"max_bytes": -1}
