@@ -809,6 +809,52 @@ tests:
         eval_time: 14m
         exp_alerts: []
 
+  - name: a paused durable is not stalled, and is reported after an hour despite a leader change
+    interval: 1m
+    input_series:
+      - series: stan_serving{job="stan", instance="a"}
+        values: "1x29 0x50"
+      - series: stan_serving{job="stan", instance="b"}
+        values: "0x30 1x49"
+      # Node a is disconnected from minute 30 on, and misses the resume in minute 66.
+      - series: stan_subscription_paused{job="stan", instance="a", channel="foo", durable_name="d", queue_name="q"}
+        values: "1x80"
+      - series: stan_subscription_paused{job="stan", instance="b", channel="foo", durable_name="d", queue_name="q"}
+        values: "1x65 stale"
+      - series: nss_chan_subs_pending_count{job="stan", instance="a", channel="foo", client_id="m", durable_name="d", queue_name="q", is_offline="false"}
+        values: "5x80"
+      - series: nss_chan_subs_max_inflight{job="stan", instance="a", channel="foo", client_id="m", durable_name="d", queue_name="q", is_offline="false"}
+        values: "5x80"
+      - series: nss_chan_subs_last_sent{job="stan", instance="a", channel="foo", client_id="m", durable_name="d", queue_name="q", is_offline="false"}
+        values: "5x80"
+      - series: nss_chan_subs_pending_count{job="stan", instance="a", channel="foo", client_id="other", durable_name="d", is_offline="false"}
+        values: "5x80"
+      - series: nss_chan_subs_max_inflight{job="stan", instance="a", channel="foo", client_id="other", durable_name="d", is_offline="false"}
+        values: "5x80"
+      - series: nss_chan_subs_last_sent{job="stan", instance="a", channel="foo", client_id="other", durable_name="d", is_offline="false"}
+        values: "5x80"
+    alert_rule_test:
+      - alertname: StanSubscriptionStalled
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stan, channel: foo, client_id: other, durable_name: d}
+            exp_annotations:
+              summary: "A subscription of channel foo is not acknowledging messages"
+              description: "For 10 minutes the subscription of client other (durable d, queue group ) has been at its MaxInflight limit, with a pending count of 5, and has received no new messages. Check the subscriber."
+      - alertname: StanDurablePaused
+        eval_time: 59m
+        exp_alerts: []
+      - alertname: StanDurablePaused
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stan, channel: foo, durable_name: d, queue_name: q}
+            exp_annotations:
+              summary: "Durable d of channel foo has been paused for an hour"
+              description: "It receives no messages, and the channel's limits still apply to its backlog. Run `stan-admin status` to see the command that resumes it."
+      - alertname: StanDurablePaused
+        eval_time: 70m
+        exp_alerts: []
+
   - name: a full work queue raises one alert across a leader change
     interval: 1m
     input_series:

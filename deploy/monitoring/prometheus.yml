@@ -10,8 +10,8 @@ rule_files:
 scrape_configs:
   - job_name: nats-streaming
     metrics_path: /metrics
-    # subs=0 omits the per-subscription series, which disables the alerts StanSubscriptionStalled, StanMessageUnacknowledged and
-    # StanMessagesLost. Use it if you have many thousands of subscriptions, or many short-lived ones.
+    # subs=0 omits the per-subscription series, which disables the alerts StanSubscriptionStalled, StanMessageUnacknowledged,
+    # StanDurablePaused and StanMessagesLost. Use it if you have many thousands of subscriptions, or many short-lived ones.
     params:
       subs: ["1"]
     static_configs:

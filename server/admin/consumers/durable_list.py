@@ -16,6 +16,7 @@ from server.admin.views.listings import (
     client_cell,
     consumers_of,
     listing,
+    note_pauses,
     selected_channels,
     state,
 )
@@ -48,6 +49,7 @@ def list_durables(
     with listing(urls, server, read, as_json=as_json) as every:
         durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
         show(durables, as_json=as_json, render=lambda: durables_table(durables))
+        note_pauses(durables, server, as_json=as_json)
 
 
 def durables_table(durables: Sequence[Entry]) -> Columns:

@@ -11,6 +11,7 @@ from server.admin.views.listings import (
     Offset,
     OnlyChannel,
     listing,
+    note_pauses,
     selected_channels,
     subscriptions_of,
     subscriptions_table,
@@ -35,3 +36,4 @@ def list_subscriptions(
 
     with listing(urls, server, read, as_json=as_json) as subscriptions:
         show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
+        note_pauses(subscriptions, server, as_json=as_json)

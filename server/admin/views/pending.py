@@ -9,6 +9,7 @@ from server.admin.views.listings import (
     Offset,
     OnlyChannel,
     listing,
+    note_pauses,
     pending_of,
     selected_channels,
     subscriptions_table,
@@ -37,5 +38,6 @@ def pending(
 
     with listing(urls, server, read, as_json=as_json) as (rows, fallback):
         show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
+        note_pauses(rows, server, as_json=as_json)
         if fallback and not as_json:
             warn(fallback)

@@ -112,12 +112,12 @@ class Meters:
             dispatchers, cost_us = self._source.dispatchers(), len(keys) * KEY_US
             for key in keys:
                 if (meter := self.by_id.get(key)) and meter.dispatcher is not dispatchers.get(key):
-                    self._forget(key)
+                    self.forget(key)
                     cost_us += RELEASE_US
             yield cost_us
 
-    def _forget(self, key: int) -> None:
-        del self.by_id[key]
+    def forget(self, key: int) -> None:
+        self.by_id.pop(key, None)
         self.late.pop(key, None)
 
     def measure(self, key: int) -> Iterator[float]:
@@ -148,7 +148,7 @@ class Meters:
             # Only a consumer with a backlog or recent acks keeps its meter (O985).
             first = None if meter.backlog else meter.samples.first()
             if first and first.acks == sample.acks and now_ns - first.at_ns >= SPAN_NS:
-                self._forget(key)
+                self.forget(key)
         yield SAMPLE_US
 
     def _record(

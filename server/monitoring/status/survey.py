@@ -26,7 +26,7 @@ from store.machine.state import Channel, State
 from .activities import UNCHECKED, Activities
 from .backlogs import KINDS, BacklogSearch
 from .facts import MAY_HAVE_MOVED, FutureTimestamp, LeaderFacts, RecentLoss, UnfinishedMove, problems_of_copy
-from .findings import Finding, LateAcks, is_blocked, unresponsive_client
+from .findings import Finding, LateAcks, is_blocked, problem_kind
 from .losses import CONSUMER_US, Loss, LossTotals, visit
 from .meters import Meters
 from .problems.consumers import REFUSALS
@@ -152,9 +152,10 @@ class Survey:
         worst = {kind: _Worst[Finding](SAME_KIND_MAX, _backlog_rank) for kind in KINDS}
 
         def add(backlog: Finding) -> None:
-            is_listed_for_losses = backlog.kind == "near_limit" and self._losses.recent(backlog.consumer_id) > 0
+            kind = problem_kind(backlog)
+            is_listed_for_losses = kind == "near_limit" and self._losses.recent(backlog.consumer_id) > 0
             if not is_listed_for_losses:
-                worst["unresponsive" if unresponsive_client(backlog) is not None else backlog.kind].add(backlog)
+                worst[kind].add(backlog)
 
         search = BacklogSearch(self._source, add, self._search, self._stuck)
         yield from search.run(state)

@@ -117,6 +117,7 @@ class Details {
     const note = isFollower ? "The leader's rates, ages and deliveries are unavailable." : ""
     const isMoved = Boolean(consumer?.moved_to)
     setText(byId("details-note"), error ?? (isMoved ? MOVED_NOTE : note))
+    this.showResume(reply.resume)
     byId("holding").hidden = !consumer || isMoved
     byId("messages").hidden = isMoved
     const publishers = reply.limits && clusterTables.switchNote(channel)
@@ -141,8 +142,17 @@ class Details {
     }
     this.browser.setStored(reply)
 
-    // Nothing points to the messages of a late or unresponsive consumer, so there is no reason to offer to skip them.
-    const offersSkip = consumer && activity.state !== "late_acks" && !activity.unresponsive_client
+    // Nothing points to the messages of a late, paused or unresponsive consumer, so no skip is offered.
+    const offersSkip = consumer && !["late_acks", "paused"].includes(activity.state) && !activity.unresponsive_client
     this.browser.setPending(offersSkip ? consumer.pending : [])
+  }
+
+  // The banner lists only a few pauses, so the view has the command too. Redrawing it would end the user's selection.
+  showResume(command) {
+    byId("resume").hidden = !command
+    if (command && command !== this.resumeCommand) {
+      byId("resume").replaceChildren("To resume this durable: ", createCommand(command))
+    }
+    this.resumeCommand = command
   }
 }

@@ -4,6 +4,7 @@ import json
 from array import array
 from datetime import timedelta, timezone
 
+from server.broker import pauses
 from server.config.models.model import Options
 from server.monitoring.console.statistics import RateHistory
 from server.monitoring.endpoints.streaming import StreamingEndpoints
@@ -16,6 +17,7 @@ from store.entries.operations import (
     InitCluster,
     Limits,
     Progress,
+    SetExtensionState,
 )
 from store.machine.state import Channel, State
 from tests.support.monitoring.source import MonitoringSource
@@ -118,6 +120,12 @@ def busy() -> Machine:
         CloseClient("gone"),
     )
     assert results == [None] * len(results)
+    return machine
+
+
+def with_a_pause(machine: Machine) -> Machine:
+    """Pause the queue group `d:late` of `busy`."""
+    machine.apply(SetExtensionState(INVOICES, pauses.PAUSED_KEY, pauses.encode(["d:late"])))
     return machine
 
 

@@ -8,7 +8,7 @@ from server.monitoring.metrics.node import StateTotals
 from store.entries.operations import CloseClient, CreateChannel, DeleteChannel, Expire, Progress
 from store.machine.state import State
 from tests.unit.server.monitoring.metrics_harness import Family, pieces, read, whole
-from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, OVERHEAD, busy, group_progress, odd
+from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, OVERHEAD, busy, group_progress, odd, with_a_pause
 from tests.unit.store.builders import Machine, connect, messages, subscribe
 
 MESSAGE_BYTES = 26 + 40
@@ -71,10 +71,11 @@ def test_only_the_exporters_channel_metrics_have_server_labels(families):
 
 def test_channel_counters_are_omitted_until_the_node_has_caught_up_with_the_log():
     """A node that is still applying old entries would report counters that appear to have decreased."""
-    names = set(shown(busy().state))
+    state = with_a_pause(busy()).state
+    names = set(shown(state))
     assert names == {metric.name for metric in METRICS if "Leader only" not in metric.help}
     counters = {"stan_channel_published_messages_total", "stan_subscription_lost_messages_total"}
-    assert names - set(shown(busy().state, has_counters=False)) == counters
+    assert names - set(shown(state, has_counters=False)) == counters
 
 
 # ---- subscriptions, as the exporter has them

@@ -33,7 +33,7 @@ from server.version import COMMIT, VERSION
 from store.entries.operations import CreateChannel, MarkDurable, MoveMark
 from tests.support.monitoring.source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
 from tests.unit.server.monitoring.metrics_harness import Family, read
-from tests.unit.server.monitoring.page_harness import OVERHEAD, busy, odd, page, source_of
+from tests.unit.server.monitoring.page_harness import OVERHEAD, busy, odd, page, source_of, with_a_pause
 from tests.unit.store.builders import Machine
 
 PROCESS = ProcessStatistics(cpu_s=12.5, resident_bytes=90_000_000, open_fds=41, max_fds=1024)
@@ -149,7 +149,7 @@ class LaggingBridge(ChannelBridge):
 @pytest.fixture
 def source() -> MonitoringSource:
     """A clustered leader that has a value for every metric."""
-    state = busy().state
+    state = with_a_pause(busy()).state
     state.homes["lost"], state.stale["lost"] = "", True
     state.homes["orders"] = GROUPED.cluster_group
     source = source_of(state)
