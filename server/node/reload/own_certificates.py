@@ -5,18 +5,37 @@ from collections.abc import Mapping
 from server import clock
 from server.config.models.model import Options
 from server.config.units import SECOND_NS, quote
-from server.nats.pem_files import PemFile, named_files
+from server.errors import ConfigError
+from server.nats.pem_files import PemFile, named_files, read_all
 lazy from server.monitoring.certificates import why_invalid
 lazy from server.nats.validity import Validity
 
 
 def chain_paths(options: Options) -> list[str]:
     """Return the paths of the files that hold a listener's own certificate, as opposed to a key or CAs."""
+    return [path for _section, path in _chains(options)]
+
+
+def _chains(options: Options) -> list[tuple[str, str]]:
+    """Return the section and the path of each listener's own certificate."""
     of_nats = [] if options.nats_urls else named_files(options.nats_settings)
-    paths = [file.path for file in of_nats if file.key == "cert_file"]
+    chains = [(file.section, file.path) for file in of_nats if file.key == "cert_file"]
     if options.https_port:
-        paths.append(options.https_cert)
-    return paths
+        chains.append(("tls", options.https_cert))
+    return chains
+
+
+def check_replacements(old: Options, loaded: Mapping[str, PemFile], new: Options) -> None:
+    """Raise ConfigError if `new` gives a listener a certificate that is not valid now. Reads the files.
+
+    A listener whose `loaded` certificate is invalid too has nothing to lose, and must not prevent revoking a user.
+    """
+    invalid = _invalid_dates(new, read_all(chain_paths(new)))
+    already_invalid = _invalid_dates(old, loaded)
+    exempt = {section for section, path in _chains(old) if path in already_invalid}
+    for section, path in _chains(new):
+        if path in invalid and section not in exempt:
+            raise ConfigError(f"the certificate in {quote(path)} {invalid[path]}: replace it with a valid one")
 
 
 def describe_invalid(options: Options, files: Mapping[str, PemFile]) -> list[str]:
@@ -44,15 +63,15 @@ def describe_usages(options: Options, files: Mapping[str, PemFile]) -> list[str]
 
 def describe_dates(options: Options, files: Mapping[str, PemFile]) -> list[str]:
     """Return a message for each of `files` whose listener presents a certificate that is not valid now."""
-    periods = _own_periods(options, files)
-    if not periods:
-        return []
+    invalid = _invalid_dates(options, files)
+    return [f"The certificate in {quote(path)} will be rejected: it {reason}" for path, reason in invalid.items()]
+
+
+def _invalid_dates(options: Options, files: Mapping[str, PemFile]) -> dict[str, str]:
+    """Return why each listener's own certificate in `files` is not valid now, by path. Valid ones are omitted."""
     now_s = clock.now_ns() / SECOND_NS
-    return [
-        f"The certificate in {quote(path)} will be rejected: it {reason}"
-        for path, period in periods.items()
-        if (reason := why_invalid(period, now_s))
-    ]
+    periods = _own_periods(options, files)
+    return {path: reason for path, period in periods.items() if (reason := why_invalid(period, now_s))}
 
 
 def _own_periods(options: Options, files: Mapping[str, PemFile]) -> dict[str, Validity]:

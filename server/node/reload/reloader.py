@@ -1,8 +1,9 @@
 """Reloads the configuration, applies the reloadable changes to each component and logs the result (O227).
 
 Only one reload runs at a time. If a reload is rejected, all components keep their old settings. It is rejected if this
-server could no longer log in to the embedded NATS server. If only the next start would fail, the reload reports an
-error but applies the changes, so that a missing directory cannot keep the operator from revoking a user.
+server could no longer log in to the embedded NATS server, or if an invalid certificate would replace a valid one. If
+only the next start would fail, the reload reports an error but applies the changes, so that a missing directory cannot
+keep the operator from revoking a user.
 
 Log levels, limits, certificates and the embedded NATS server's settings can be reloaded. The rest requires a restart.
 """
@@ -20,9 +21,10 @@ from server.config.units import quote
 from server.errors import ChildError, ConfigError, OptionError
 from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, tls_context
 from server.nats.embedded.supervisor import Supervisor
+from server.nats.pem_files import PemFile
 from server.node.component_options import check_target_for, child_config, log_options, security
 from server.node.nats_access import NatsAccess
-from server.node.reload.own_certificates import describe_dates, describe_usages, is_any_expiring
+from server.node.reload.own_certificates import check_replacements, describe_dates, describe_usages, is_any_expiring
 from server.node.stream_storage import StreamStorage, check_reload, record_accounts
 from server.node.trial_login import login_error
 from server.protocol.local_socket import ReloadResult
@@ -238,6 +240,12 @@ class Reloader:
             waiter.set_result(result)
         del self._waiters[:callers]
 
+    def _loaded_files(self) -> dict[str, PemFile]:
+        """Return the TLS files as they were loaded. If the HTTPS port shares one with NATS, the latter's counts."""
+        of_nats = {} if self.nats.child is None else self.nats.child.tls_files
+        of_monitoring = {} if self.monitoring is None else self.monitoring.tls_files
+        return {**of_monitoring, **of_nats}
+
     def _check_stored_data(self, changes: ReloadPlan) -> None:
         """Raise ConfigError if the existing streams or channels rule out `changes`."""
         check_reload(self.options, changes.options, self.stream_storage)
@@ -253,6 +261,7 @@ class Reloader:
             _refuse_empty(new.empty_file, changes)
             _refuse_misspelled(old, changes.options, new.warnings)
             _refuse_new_unknown_limits(self.unknown_limits, new.unknown_limits)
+            await asyncio.to_thread(check_replacements, old, self._loaded_files(), changes.options)
             self._check_stored_data(changes)
             identity = security(changes.options) if changes.changes_child else None
             https = tls_context(changes.options.https_cert, changes.options.https_key) if old.https_port else None
