@@ -40,6 +40,18 @@ NEXT_ADDRESS_S: Final = 0.25
 PROXY_NAME: Final = "asyncio without loop parameters"
 
 
+class ClosingReaderProtocol(asyncio.StreamReaderProtocol):
+    """A stream protocol that closes its transport at the end of the input.
+
+    The base class asks to keep it open unless `connection_made` has seen TLS, but `start_tls` and `set_protocol` do not
+    call that. TLS cannot stay half open, so asyncio would log a warning.
+    """
+
+    def eof_received(self) -> bool:
+        super().eof_received()
+        return False
+
+
 def install(client_module: ModuleType) -> None:
     """Replace `asyncio` in `client_module` (`nats.aio.client`) with the proxy. Idempotent.
 
@@ -76,6 +88,7 @@ def proxy() -> ModuleType:
     for name in LOOP_FUNCTIONS:
         function = _open_connection if name == "open_connection" else getattr(asyncio, name)
         setattr(module, name, _without_loop(function))
+    module.__dict__["StreamReaderProtocol"] = ClosingReaderProtocol
     # asyncio.iscoroutinefunction is deprecated, and Python 3.16 removes it.
     module.__dict__["iscoroutinefunction"] = inspect.iscoroutinefunction
     module.__dict__["__getattr__"] = lambda name: getattr(asyncio, name)

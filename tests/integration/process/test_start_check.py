@@ -1,5 +1,6 @@
 """Compares the verdicts of `-t` and of a reload with real starts (O622)."""
 
+import json
 import socket
 import sys
 from collections.abc import Iterator
@@ -11,7 +12,9 @@ import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from server.cli import signal_command
+from server.cli.evaluate import evaluate
 from server.cluster.ft.group import STANDBY_LINE
+from server.node.trial_login import login_error
 from tests.integration.process.start_edits import EDITS, NO_LOGIN, NO_SUBJECT, Base, Edit, cluster, users
 from tests.support.network.certificates import write_certificate, write_certificate_for
 from tests.support.network.nats_process import NatsProcess
@@ -167,6 +170,77 @@ def test_user_is_revoked_although_the_next_start_would_fail(tmp_path: Path, capf
         assert status == 1
         assert f'the next start would fail: "{tmp_path}/run/stan.pid" cannot be written' in output
         assert not is_admitted(server.port)
+
+
+EXPIRED = datetime(2020, 1, 1, tzinfo=UTC)
+
+
+def test_reload_keeps_a_valid_certificate_instead_of_an_expired_one(tmp_path: Path, capfd: Capture) -> None:
+    installation = install(Base.PLAIN, tmp_path)
+    installation.issue()
+    installation.nats["tls"] = '{ cert_file: "@/tls.crt", key_file: "@/tls.key", timeout: 30 }'
+    installation.save()
+
+    with ConfiguredServer(directory=tmp_path) as server:
+        for name in ("tls", "renamed"):
+            files = write_certificate(installation.authority, tmp_path, name, HOST, not_after=EXPIRED)
+            installation.nats["tls"] = f'{{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}'
+            installation.save()
+            status, output = reload(server, capfd)
+
+            assert status == 1
+            assert f'no setting has changed: the certificate in "{files.cert}" expired' in output
+            assert installation.publish(server.port) == ""
+
+
+def test_user_is_revoked_although_the_loaded_certificate_has_expired(tmp_path: Path, capfd: Capture) -> None:
+    installation = install(Base.PLAIN, tmp_path)
+    files = write_certificate(installation.authority, tmp_path, "tls", HOST, not_after=EXPIRED)
+    tls = f'{{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}'
+    installation.nats |= {"tls": tls, "allow_non_tls": "true", "authorization": users()}
+    installation.streaming |= {"user": "stan", "password": "secret"}
+    installation.save()
+
+    with ConfiguredServer(directory=tmp_path) as server:
+        assert is_admitted(server.port)
+        installation.nats["authorization"] = users().replace("user: app", "user: successor")
+        installation.save()
+        status, output = reload(server, capfd)
+
+        assert (status, "will be rejected: it expired" in output) == (1, True), output
+        assert not is_admitted(server.port)
+
+
+@pytest.mark.parametrize(
+    ("jetstream", "allowed", "denied"),
+    [
+        ("mirror: [orders]", ["orders"], "$JS.API.STREAM.INFO.orders"),
+        ('mirror: ["orders.>"]', ["orders.>"], "$JS.API.STREAM.INFO."),
+        ('source: ["orders=ORDERS"]', [], "$JS.API.STREAM.INFO.ORDERS"),
+        ('mirror: [orders], prefix: "js."', ["$JS.API.>", "orders"], "js.orders"),
+        ('mirror: [orders, "jobs.>"], source: ["a=A"], prefix: "js."', ["$JS.API.>", "js.orders", "js.jobs.eu"], ""),
+        ('mirror: [orders], url: "nats://127.0.0.1:1"', [], ""),
+    ],
+)
+def test_trial_login_tries_the_subjects_of_mirrors_and_sources(
+    tmp_path: Path, jetstream: str, allowed: list[str], denied: str
+) -> None:
+    installation = install(Base.PLAIN, tmp_path)
+    installation.nats["authorization"] = users(f"permissions {{ publish: {json.dumps(['_INBOX.>', *allowed])} }}")
+    installation.streaming |= {"user": "stan", "password": "secret", "jetstream": f"{{ {jetstream} }}"}
+    installation.save()
+
+    error = login_error(evaluate({"c": str(tmp_path / "stan.conf")}, {}).options)
+    assert (bool(error), denied in error) == (bool(denied), True), error
+
+
+def test_refused_login_over_tls_logs_nothing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    installation = install(Base.SECURE, tmp_path)
+    installation.streaming["password"] = "wrong"
+    installation.save()
+
+    assert NO_LOGIN in login_error(evaluate({"c": str(tmp_path / "stan.conf")}, {}).options)
+    assert caplog.messages == []
 
 
 def test_check_fails_if_the_server_could_not_reply(tmp_path: Path) -> None:
