@@ -18,6 +18,7 @@ from server.config.models.encryption import EncryptionOptions
 from server.config.models.file_store import FileOptions
 from server.config.models.jetstream import JetStreamOptions
 from server.config.models.model import Evaluation, Options, StoreLimits
+from server.config.models.nats_checks import payload_warnings
 from server.config.models.sql import SqlOptions
 from server.config.models.work_queue_checks import check_work_queues, keep_for_warnings
 from server.config.reading import isolation
@@ -42,6 +43,7 @@ from server.config.targets import (
 from server.config.units import SIZE_ALLOWED, parse_size, quote
 from server.errors import OptionError
 from server.nats.embedded import binary
+from server.protocol.subjects import Subjects
 
 from . import dead_letter_warnings, tolerated, typed_values
 from .flag_table import BY_NAME, FLAGS, is_enabled
@@ -92,7 +94,7 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
     `given` maps each flag name, as typed, to its value. Raises ConfigError.
     """
     flags = _flag_values(given)
-    value_warnings = typed_values.check(flags)
+    value_warnings = typed_values.check(flags, keys={})
     _check_dead_letters(flags.get(DEAD_LETTERS_TARGET))
     files = read_files(str(flags.get(CONFIG_TARGET, "")), str(flags.get(STAN_CONFIG_TARGET, "")), environ)
     if environ.get(isolation.DIRECTORY_VARIABLE):
@@ -101,7 +103,8 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
     if files.misplaced and not values.by_target.get("nats_urls"):
         raise OptionError(files.misplaced, option="jetstream")
     try:
-        value_warnings += typed_values.check({target: values.by_target[target] for target in values.positions})
+        of_files = {target: values.by_target[target] for target in values.positions}
+        value_warnings += typed_values.check(of_files, keys=files.nats.own.keys | files.streaming.keys)
         value_warnings += tuple(typed_values.check_nats_secrets(files.nats.child))
         value_warnings += tolerated.remove_unusable(values.by_target)
         evaluation = _build_options(values, files, flags, given, environ)
@@ -285,6 +288,8 @@ def _warnings(given: Mapping[str, FlagValue], options: Options) -> tuple[str, ..
         warnings.append("Option --pass has no effect without --user: it does not enable authentication")
     if options.user and options.token.get_secret_value() and options.demands_login and not options.nats_urls:
         warnings.append("Option --user has no effect together with --auth: clients must present the token")
+    if not options.nats_urls:
+        warnings += payload_warnings(options.nats_settings, Subjects(options.cluster_id, options.discover_prefix))
     if options.cluster is not None:
         warnings += options.cluster.warnings()
     if options.ft_group and not (options.nats_urls or "cluster" in options.nats_settings):

@@ -72,9 +72,12 @@ _VARIABLE_IN_SECRET: Final = re.compile(
 )
 
 
-def check(values: Mapping[str, object]) -> tuple[str, ...]:
-    """Return warnings about copy-and-paste and shell mistakes in option values. Raises OptionError for fatal ones."""
-    return tuple(text for target, value in values.items() for text in _check_value(target, value))
+def check(values: Mapping[str, object], keys: Mapping[str, str]) -> tuple[str, ...]:
+    """Return warnings about copy-and-paste and shell mistakes in option values. Raises OptionError for fatal ones.
+
+    `keys` has the name under which a file has set a value. A warning uses it instead of the flag's name.
+    """
+    return tuple(text for target, value in values.items() for text in _check_value(target, value, keys.get(target)))
 
 
 def check_nats_secrets(value: object, path: tuple[str, ...] = ()) -> Iterator[str]:
@@ -99,8 +102,8 @@ def _secret_warnings(text: str, name: str) -> Iterator[str]:
     yield f"Option {name} seems to contain a variable that was not expanded, so its text is the secret. {advice}"
 
 
-def _check_value(target: str, value: object) -> Iterator[str]:
-    name = next((f"--{flag.names[-1]}" for flag in FLAGS if flag.target == target), target.rpartition(".")[2])
+def _check_value(target: str, value: object, key: str | None) -> Iterator[str]:
+    option = next((f"--{flag.names[-1]}" for flag in FLAGS if flag.target == target), target.rpartition(".")[2])
     if target == CHANNELS_TARGET and isinstance(value, Mapping):
         for channel in value:
             if odd := odd_character(channel):
@@ -110,10 +113,11 @@ def _check_value(target: str, value: object) -> Iterator[str]:
                 )
     for item in value if isinstance(value, tuple) else (value,):
         if isinstance(item, str):
-            yield from _check_string(target, item, name)
+            yield from _check_string(target, item, option, key or option)
 
 
-def _check_string(target: str, text: str, name: str) -> Iterator[str]:
+def _check_string(target: str, text: str, option: str, name: str) -> Iterator[str]:
+    """Yield warnings that call the setting `name`. An error has `option`, by which its position is looked up."""
     if target in _SECRETS:
         yield from _secret_warnings(text, name)
 
@@ -127,10 +131,10 @@ def _check_string(target: str, text: str, name: str) -> Iterator[str]:
         if target == DEAD_LETTERS_TARGET:
             yield from _suspicious_value_warnings(text, name)
     elif target in _URLS:
-        reject_odd_characters(text.rpartition("@")[2], name, "its address")
+        reject_odd_characters(text.rpartition("@")[2], option, "its address")
     else:
         if target in ("store", "host", "http_host"):
-            reject_odd_characters(text, name)
+            reject_odd_characters(text, option)
         yield from literal_warnings(text, name, is_path=target in _PATHS)
         yield from _suspicious_value_warnings(text, name)
 

@@ -29,6 +29,7 @@ from server.config.models.model import Options
 from server.nats import reserved
 from server.nats.reader import NO_SID, Message
 from server.protocol import names, responses
+from server.protocol.connect_response import connect_response
 from server.protocol.stan_pb2 import (
     CloseRequest,
     CloseResponse,
@@ -51,9 +52,6 @@ DUPLICATE_PROBE_S: Final = 0.5
 LATE_CONNECT_S: Final = 5.0
 """The delay before a heartbeat decides whether a close request meant the registered connection or an earlier one with
 its client ID (O792). It gives a new connection's heartbeat subscription time to reach this server's NATS server."""
-
-SERVER_PROTOCOL: Final = 1
-"""The protocol version that every ConnectResponse reports (B21)."""
 
 
 class _Reading(NamedTuple):
@@ -481,20 +479,7 @@ class Clients:
         if self._is_grouped:
             self.marks.discard(doubtful_mark(request.connID))
 
-        subjects = self.subjects
-        response = ConnectResponse(
-            pubPrefix=subjects.publish_prefix,
-            subRequests=subjects.subscribe,
-            unsubRequests=subjects.unsubscribe,
-            closeRequests=subjects.close,
-            subCloseRequests=subjects.close_subscription,
-            protocol=SERVER_PROTOCOL,
-        )
-        if request.protocol >= 1:
-            response.pingRequests = subjects.ping
-            response.pingInterval = request.pingInterval
-            response.pingMaxOut = request.pingMaxOut
-        self.output.send(reply, response.SerializeToString())
+        self.output.send(reply, connect_response(self.subjects, request))
 
     def note_heard(self, client_id: str, *, is_assumed: bool = False, heard_ns: int | None = None) -> None:
         """Record that the client is alive, so that its next subscribe requests need not wait for a heartbeat.

@@ -36,6 +36,7 @@ from server.config.table.unknown_keys import UnknownLimit
 from server.config.units import is_utf8, quote
 from server.errors import OptionError
 from server.protocol.names import length_note
+from server.protocol.subjects import Subjects
 
 StoreType = Literal["FILE", "MEMORY", "SQL"]
 
@@ -251,7 +252,7 @@ class Options(Frozen):
         limit = max_payload(self.nats_settings)
         if self.cluster is not None and limit is not None:
             self.cluster.check_max_payload(limit, self.cluster.node_id)
-        check_nats_settings(self.nats_settings)
+        check_nats_settings(self.nats_settings, Subjects(self.cluster_id, self.discover_prefix))
 
     def _check_monitoring(self) -> None:
         """Raise OptionError for conflicting monitoring ports, or HTTPS without a certificate (O86, O302)."""

@@ -11,12 +11,14 @@ from typing import Final
 from server.config.syntax.nats_tree import MAX_PENDING_BYTES, lower_keys, max_payload
 from server.config.units import parse_duration, quote
 from server.errors import OptionError
+from server.protocol.subjects import Subjects
+lazy from server.protocol.connect_response import connect_response_bytes
 
 _NATS_DEFAULTS: Final = {"max_payload": 1024 * 1024, "max_pending": 64 * 1024 * 1024}
 """The values that nats-server uses if `max_payload` or `max_pending` is 0, in bytes."""
 
 PAYLOAD_MIN_BYTES: Final = 100
-"""Minimum `max_payload`. A connect response is never smaller, so no client could connect with less."""
+"""Minimum `max_payload`, however short the subjects in a connect response are."""
 
 _LISTENERS: Final = ("cluster", "gateway", "leaf", "leafnodes", "websocket", "ws")
 _ADVERTISE_KEYS: Final = ("advertise", "cluster_advertise", "leafnode_advertise")
@@ -28,9 +30,9 @@ def limits_connections(settings: Mapping[str, object]) -> bool:
     return any(key.lower() in ("max_connections", "max_conn") for key in settings)
 
 
-def check_nats_settings(settings: Mapping[str, object]) -> None:
+def check_nats_settings(settings: Mapping[str, object], subjects: Subjects) -> None:
     """Raise OptionError if the size limits, the ping interval or an advertised address cannot work."""
-    _check_sizes(settings)
+    _check_sizes(settings, subjects)
     interval = settings.get("ping_interval")
     with suppress(ValueError):
         if isinstance(interval, str) and parse_duration(interval) < 0:
@@ -43,11 +45,24 @@ def check_nats_settings(settings: Mapping[str, object]) -> None:
                 _check_advertised(f"{name}.{key}", section.get(key))
 
 
-def _check_sizes(settings: Mapping[str, object]) -> None:
+def payload_warnings(settings: Mapping[str, object], subjects: Subjects) -> list[str]:
+    """Return a warning if `max_payload` lets only clients of protocol 0 connect, whose connect response is shorter."""
     payload = max_payload(settings)
-    if payload is not None and payload < PAYLOAD_MIN_BYTES:
+    if payload is None or payload >= (least := _least_payload(subjects, has_pings=True)):
+        return []
+    return [f"max_payload should be at least {least} bytes, got {payload}: clients that send pings cannot connect"]
+
+
+def _least_payload(subjects: Subjects, *, has_pings: bool) -> int:
+    return max(PAYLOAD_MIN_BYTES, connect_response_bytes(subjects, has_pings=has_pings))
+
+
+def _check_sizes(settings: Mapping[str, object], subjects: Subjects) -> None:
+    payload = max_payload(settings)
+    if payload is not None and payload < _least_payload(subjects, has_pings=False):
+        least = _least_payload(subjects, has_pings=True)
         raise OptionError(
-            f"max_payload must be at least {PAYLOAD_MIN_BYTES} bytes, got {payload}: clients could not connect",
+            f"max_payload must be at least {least} bytes, got {payload}: clients could not connect",
             option="max_payload",
         )
     pending = settings.get("max_pending", MAX_PENDING_BYTES) or _NATS_DEFAULTS["max_pending"]

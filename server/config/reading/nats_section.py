@@ -68,6 +68,7 @@ def read(root: ConfigBlock) -> NatsSettings:
             continue
         if lower in own:
             settings.own.put(own[lower].target, converted(own[lower], name, node), node.position)
+            settings.own.keys[own[lower].target] = name
         elif lower in ADDRESS_KEYS:
             addresses[name] = node
         elif lower in CHILD_KEYS:

@@ -62,6 +62,8 @@ class Settings:
 
     values: dict[str, object] = field(default_factory=dict)
     positions: dict[str, FilePosition] = field(default_factory=dict)
+    keys: dict[str, str] = field(default_factory=dict)
+    """The key that has set each value, spelled as in the file. Addresses and sections have no entry."""
     warnings: list[str] = field(default_factory=list)
     ineffective: list[str] = field(default_factory=list)
     """The keys in the file that have no effect, spelled as in the file."""
@@ -164,6 +166,7 @@ def _read_key(key: Key, name: str, node: ConfigValue, settings: Settings) -> Non
     value = converted(key, name, node)
     if key.target:
         settings.put(key.target, value, node.position)
+        settings.keys[key.target] = name
     else:
         settings.ineffective.append(name)
 

@@ -122,11 +122,12 @@ def test_trailing_newline_in_the_sql_source_causes_no_warning() -> None:
 @pytest.mark.parametrize(
     ("text", "name"),
     [
-        ('streaming { encryption_key: "%s" }', "--encryption_key"),
-        ('streaming { username: a, password: "%s" }', "--pass"),
-        ('streaming { token: "%s" }', "--auth"),
-        ('streaming { ns: "nats://a:%s@localhost" }', "--nats_server"),
-        ('streaming { store: SQL, sql { driver: postgres, source: "password=%s dbname=a" } }', "--sql_source"),
+        ('streaming { encryption_key: "%s" }', "encryption_key"),
+        ('streaming { username: a, password: "%s" }', "password"),
+        ('streaming { username: a, Pass: "%s" }', "Pass"),
+        ('streaming { token: "%s" }', "token"),
+        ('streaming { ns: "nats://a:%s@localhost" }', "ns"),
+        ('streaming { store: SQL, sql { driver: postgres, source: "password=%s dbname=a" } }', "source"),
         ('authorization { user: a, password: "%s" }', "authorization.password"),
         ('authorization { TOKEN: "%s" }', "authorization.TOKEN"),
         ('accounts { A { users: [{user: a, pass: "%s"}] } }', "accounts.A.users.pass"),

@@ -1,10 +1,12 @@
 """The validation of NATS settings, including the max_payload of a cluster (O622, O623)."""
 
+from pathlib import Path
+
 import pytest
 
+from server.cli.evaluate import evaluate
 from server.config.models.cluster import ClusterOptions
 from server.config.models.model import Options
-from server.config.models.nats_checks import check_nats_settings
 from server.errors import OptionError
 
 
@@ -16,8 +18,9 @@ from server.errors import OptionError
         ({"max_payload": 300 << 20}, "max_payload (314572800) cannot be higher than max_pending (268435456)"),
         ({"max_payload": 65 << 20, "max_pending": 0}, "cannot be higher than max_pending (67108864)"),
         ({"max_pending": 2000}, "max_payload (1048576) cannot be higher than max_pending (2000)"),
-        ({"max_payload": 8}, "max_payload must be at least 100 bytes, got 8"),
-        ({"max_payload": -5}, "max_payload must be at least 100 bytes, got -5"),
+        ({"max_payload": 8}, "max_payload must be at least 170 bytes, got 8"),
+        ({"max_payload": 130}, "max_payload must be at least 170 bytes, got 130"),
+        ({"max_payload": -5}, "max_payload must be at least 170 bytes, got -5"),
         ({"ping_interval": "-1s"}, 'ping_interval must be positive, got "-1s"'),
         ({"client_advertise": "nats://a:4222"}, "client_advertise must be host or host:port"),
         ({"client_advertise": "nats://ann:hush@a:4222"}, 'got "a:4222"'),
@@ -45,7 +48,17 @@ def test_invalid_settings_are_refused_unless_nats_is_external(settings: dict[str
     ],
 )
 def test_other_settings_are_accepted_or_left_for_nats_to_check(settings: dict[str, object]) -> None:
-    check_nats_settings(settings)
+    assert Options(nats_settings=settings).nats_settings == settings
+
+
+@pytest.mark.spec("O622")
+@pytest.mark.parametrize(("payload", "is_warned"), [(101, True), (133, True), (134, False)])
+def test_max_payload_that_only_clients_without_pings_can_use_causes_a_warning(
+    tmp_path: Path, payload: int, is_warned: bool
+) -> None:
+    (tmp_path / "c").write_text(f"max_payload: {payload}\nstreaming {{ id: orders }}")
+    warnings = evaluate({"c": str(tmp_path / "c")}, {}).warnings
+    assert ["at least 134 bytes" in warning for warning in warnings] == [True] * is_warned
 
 
 @pytest.mark.spec("O623")
