@@ -6,7 +6,7 @@ from server.version import VERSION
 from tests.architecture.checkout import ROOT, files, relative
 
 PAGES_THAT_NAME_RELEASES = ("docs/operate/upgrade.md", "docs/reference/upgrades.md", "docs/reference/clients.md")
-MEASURED_VERSION = re.compile(r"\(version [\d.]+\):|[Vv]ersion [\d.]+ (\(commit `\w+`\) was measured )?on \d{4}-")
+MEASURED_VERSION = re.compile(r"[Vv]ersion [\d.]+ (\(commit `\w+`\) was measured )?on \d{4}-")
 """A benchmark result names the release that it was measured on, which need not be the current one."""
 
 

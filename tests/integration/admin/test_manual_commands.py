@@ -87,9 +87,7 @@ def test_readme(terminal: Terminal) -> None:
     terminal.start(*page.take("tools/serve"), f"… Web console: {console}", READY)
     terminal.start(*page.take("tools/stan sub"))
 
-    (commands,) = page.take("--server local://")
-    inspecting, _transfer = commands.rsplit("\n", 1)  # test_socket.py has the cluster that this needs
-    terminal.run(inspecting, "local://… standalone …", "CHANNEL SUBSCRIPTION …")
+    terminal.run(*page.take("--server local://"), "local://… standalone …", "CHANNEL SUBSCRIPTION …")
     assert page.blocks == []
 
 
@@ -510,34 +508,49 @@ def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_migration(terminal: Terminal, tmp_path: Path) -> None:
-    page = Page("docs/operate/migrate.md", "docs/reference/migration.md")
-    take_over_and_go_back(page, terminal, tmp_path)
+def test_migration_guide(terminal: Terminal, tmp_path: Path) -> None:
+    page = Page("docs/operate/migrate.md")
+    (tmp_path / "your.conf").write_text("streaming { store: file, dir: data }")
+    orders = OriginalStore(tmp_path / "data").channel("orders").slice(1, seqs=range(1, 4))
+    orders.subscription(1, "billing", "_INBOX.billing", durable="invoices", last_sent=2, is_closed=True).sent(1, 2)
+
+    terminal.run(*page.take("-c your.conf -t"))
+    terminal.run(*page.take("cp -a"))
+    terminal.run(*page.take("--ahead"))
+    orders.slice(1, seqs=range(4, 5))
+    start = page.take("-c your.conf")
+    terminal.start(*start)
+    terminal.run(*page.take("before.txt"))  # this server answers in place of the original
+    terminal.run(*page.take("stan-admin subs ls"))
+    finish, deleted = page.take("migrate finish")
+    terminal.run(alone(finish), f"… [y/N]: {deleted}")
+    read_and_stop(terminal, 4)
+
+    terminal.run(*page.take("export stan-file data"))
+    assert message(4, "orders") in (tmp_path / "back/orders/msgs.1.dat").read_bytes()
+
+    # Undoing needs an unfinished switch, so switch again, from the copy.
+    terminal.run("rm -r data; mv data-backup data")
+    terminal.start(start[0], READY)
+    terminal.stop()
+    terminal.run(*page.take("migrate undo"))
+    terminal.start("nats-streaming-server -st FILE -dir saved", READY)
+    read_and_stop(terminal, 3)
+    assert page.blocks == []
+
+
+@pytest.mark.full
+def test_migration_details(terminal: Terminal, tmp_path: Path) -> None:
+    page = Page("docs/reference/migration.md")
     import_a_directory(page, terminal, tmp_path)
     import_and_export_a_cluster(page, terminal, tmp_path)
     import_a_database(page, terminal)
     assert page.blocks == []
 
 
-def take_over_and_go_back(page: Page, terminal: Terminal, directory: Path) -> None:
-    (directory / "your.conf").write_text("streaming { store: file, dir: data }")
-    orders = OriginalStore(directory / "data").channel("orders").slice(1, seqs=range(1, 3))
-    terminal.run(*page.take("--ahead"))
-    orders.slice(1, seqs=range(3, 4))
-    terminal.run(*page.take("-c your.conf -t"))
-    terminal.start(*page.take("-c your.conf"), READY)
-    read_and_stop(terminal, 3)
-    terminal.run(*page.take("export stan-file data"))
-    assert message(3, "orders") in (directory / "back/orders/msgs.1.dat").read_bytes()
-    terminal.run("rm -r back")
-    terminal.run(*page.take("migrate undo"))
-    terminal.start("nats-streaming-server -st FILE -dir saved", READY)
-    read_and_stop(terminal, 3)
-
-
 def import_a_directory(page: Page, terminal: Terminal, directory: Path) -> None:
     OriginalStore(directory / "old").channel("orders").slice(1, seqs=range(1, 4))
-    terminal.run(*page.take("--dry-run"), IMPORTED)
+    terminal.run(*page.take("old --dir new"))
     terminal.run("rm -r new")
 
 

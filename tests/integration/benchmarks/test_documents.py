@@ -38,9 +38,6 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
         whole["loads"][name]["runs"]["ours"] = [{"messages_per_s": rate, "total_us": 5} for rate in rates]
     page, chart = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
     assert re.findall(r"Version (\w+) \(commit", page) == ["first", "second"]
-    versions = re.findall(r"version (\w+)\):\n\n\| load ", page)
-    assert versions == ["first"] * 4 + ["second"] * 4 + ["first"] * 7 + ["second"] * 2 + ["first"] * 5
-    assert len(versions) == page.count("\n| load ")
     assert "**A steady service and its neighbours; Default options, three nodes.**\nVersion second " in page
     assert "| file store, beside a bulk import | 2.0 | 4.0 |  |" in page
     assert "| file store, beside a bulk import | 30 | 60 |  |" in page
@@ -103,6 +100,16 @@ def test_default_rounds_have_enough_messages_for_the_latency_of_every_service() 
         if not is_publishable(rounds, "delivery_p99_us"):
             without_p99.add(case.load.rate)
     assert without_p99 == {0, 20}
+
+
+def test_results_of_a_new_release_replace_all_those_of_the_previous_one() -> None:
+    old = {suite: {"version": "old"} for suite in document.SECTIONS}
+    new = {suite: {"version": "new"} for suite in run.README_SUITES}
+    assert document.of_one_release(old | new, "new") == new
+
+    del new["replicated"]
+    with pytest.raises(ValueError, match="version new has no results for replicated: "):
+        document.of_one_release(old | new, "new")
 
 
 def test_generated_benchmark_pages_match_the_recorded_results() -> None:
