@@ -114,7 +114,11 @@ PATHS: Final = (
         ("offset", "limit", "subs", "rates", "sort", "client", "leader", _ANYWHERE),
         "connected clients",
     ),
-    Path("/streaming/channelsz", ("offset", "limit", "subs", "progress", "channel", "leader", _ANYWHERE), "channels"),
+    Path(
+        "/streaming/channelsz",
+        ("offset", "limit", "subs", "progress", "limits", "channel", "leader", _ANYWHERE),
+        "channels",
+    ),
     Path(
         "/streaming/statusz", (_ANYWHERE,), "[current problems](../operate/monitor.md#problems), nodes, mirrors, moves"
     ),
@@ -142,6 +146,7 @@ PARAMETERS: Final = (
     ("limit", "integer", str(query.LIMIT_DEFAULT), "maximum number of entries; 0 or less selects the default"),
     ("subs", "0 or 1", "0; 1 for `/metrics`", "include subscriptions"),
     ("progress", "0 or 1", "0", "include each subscription's state, rates, `no_progress_s` and `retry_in_s`"),
+    ("limits", "0 or 1", "0", "include the limits in effect for each channel, if the response is the leader's"),
     ("rates", "0 or 1", "0", "include each client's publish rates and totals, if this node is serving clients"),
     (
         "sort",

@@ -15,6 +15,7 @@ from store.machine.state import Channel, State
 
 from .envelope import SORT_US, identity, paginate, paging
 from .query import Query
+from .storez import ENTRY_US, limit_fields
 from .subscriptions import SubscriptionWriter
 
 CHANNEL_US: Final = 6
@@ -49,18 +50,31 @@ def channel_fragments(
     pad: str = "",
 ) -> Fragments:
     """Generate the JSON object of one channel, with its subscriptions if they are requested and it has any (O332)."""
+    limits = _limits_in_effect(source, channel.name) if query.has_limits else {}
+    cost_us = CHANNEL_US + ENTRY_US if limits else CHANNEL_US
     if not query.has_subs:
         number = len(channel.subscription_ids) + channel.offline_groups
-        yield Fragment(encode(_fields(channel, number), pad), CHANNEL_US)
+        yield Fragment(encode(_fields(channel, number) | limits, pad), cost_us)
         return
     now_ns = source.now_ns() if query.has_progress else None
     writer = SubscriptionWriter(pad + INDENT * 2, source, progress_at_ns=now_ns, activities=activities)
     entries = yield from writer.look_up_channel(state, channel)
-    yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
+    yield Fragment(open_object(_fields(channel, len(entries)) | limits, pad), cost_us)
     if entries:
         yield Fragment(next_key("subscriptions", pad), FIELD_US)
         yield from array(([writer.fragment(entry)] for entry in entries), pad + INDENT)
     yield Fragment(close_object(pad), 0)
+
+
+def _limits_in_effect(source: MonitoringSource, name: str) -> Fields:
+    """Return the field `limits`, or no field unless this node is the leader: only its settings apply (O1696)."""
+    registry = source.registry_of(name)
+    if registry is None:
+        return {}
+
+    limits = registry.limits.of(name)
+    inherited = {"is_inherited": name in registry.limits.overridden, "keeps_for_all": limits.keeps_for_all}
+    return {"limits": limit_fields(limits) | inherited}
 
 
 def _fields(channel: Channel, subs_count: int) -> Fields:

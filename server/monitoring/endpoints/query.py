@@ -62,6 +62,8 @@ class Query:
     callback: str
     has_progress: bool = False
     """Whether to add each consumer's state, rates and times. They are optional because they change every second."""
+    has_limits: bool = False
+    """Whether to add the limits that are in effect for each channel."""
     service: str = ""
     has_rates: bool = False
     """Whether to add each client's publish rates and totals."""
@@ -88,6 +90,7 @@ def read_query(raw: str) -> Query:
         channel=values.get("channel", ""),
         callback=callback,
         has_progress=_number(values.get("progress", "")) == 1,
+        has_limits=_number(values.get("limits", "")) == 1,
         service=values.get("service", ""),
         has_rates=has_rates,
         sort=SortKey(sort) if sort else None,

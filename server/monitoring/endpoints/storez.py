@@ -47,7 +47,7 @@ def _store_type(options: Options) -> str:
 def _limits(limits: StoreLimits) -> Fragments:
     """Generate the JSON for the store's limits in the original's field order, with configured channels by name."""
     rules = limits.rules()
-    opened = open_object({"max_channels": limits.max_channels, **_limit_fields(rules.global_limits)}, INDENT)
+    opened = open_object({"max_channels": limits.max_channels, **limit_fields(rules.global_limits)}, INDENT)
     yield Fragment(next_key("limits", "") + opened, len(limits.channels) * RULE_US)
     if limits.channels:
         yield from _entries(sorted(limits.channels), rules)
@@ -58,13 +58,13 @@ def _entries(names: list[str], rules: LimitRules) -> Fragments:
     pad = INDENT * 3
     separator = next_key("channels", INDENT) + "{\n"
     for name in names:
-        entry = encode(_limit_fields(rules.limits_of_entry(name)), pad)
+        entry = encode(limit_fields(rules.limits_of_entry(name)), pad)
         yield Fragment(f"{separator}{pad}{encode(name)}: {entry}", ENTRY_US)
         separator = ",\n"
     yield Fragment(close_object(INDENT * 2), 0)
 
 
-def _limit_fields(limits: EffectiveLimits) -> Fields:
+def limit_fields(limits: EffectiveLimits) -> Fields:
     fields: Fields = {
         "max_msgs": limits.max_msgs,
         "max_bytes": limits.max_bytes,

@@ -300,7 +300,16 @@ async def test_a_publish_displaces_just_enough_bytes_after_a_restart(store: str,
             await wait_stored(server, "jobs", 3, last=6)
 
 
-@pytest.mark.spec("B478")
+async def limits_in_effect(server: ServerProcess) -> dict:
+    """Return the limits that `channels info jobs` shows, which must be the same through both kinds of address."""
+    words = "channels", "info", "jobs", "--json"
+    by_port = await asyncio.to_thread(in_process, *words, "--monitor", server.monitoring_url)
+    by_socket = await admin(f"local://{server.pid}", *words)
+    assert by_port.document["limits"] == by_socket.document["limits"]
+    return by_port.document["limits"]
+
+
+@pytest.mark.spec("B478", "O1696")
 async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(tmp_path: Path) -> None:
     path = tmp_path / "stan.conf"
     options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT)
@@ -322,6 +331,9 @@ async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(
             await admin(nodes.url, "cluster", "transfer", outdated.node_id, "--yes")
             await wait_problem(first, "settings_inherited")
             assert "keeping the earlier settings of channels" in outdated.log
+            for node in (outdated, first):
+                limits = await limits_in_effect(node)
+                assert (limits["max_msgs"], limits["refuse_when_full"], limits["is_inherited"]) == (3, True, True)
             assert (await client.publish("jobs", b"4")).error == FULL
             await wait_stored(outdated, "jobs", 3, last=3)
             await admin(nodes.url, "channels", "purge", "jobs", "--keep=1", "--yes")
@@ -330,6 +342,20 @@ async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(
             await wait_problem(outdated, "settings_inherited", is_listed=False)
             await publish_numbered(client, "jobs", 1)
             await wait_stored(third, "jobs", 1, last=4)
+            limits = await limits_in_effect(third)
+            assert (limits["max_msgs"], "refuse_when_full" in limits, limits["is_inherited"]) == (1, False, False)
+
+
+@pytest.mark.spec("O1696")
+async def test_channels_info_shows_the_settings_that_a_moved_queue_has_brought_along(tmp_path: Path) -> None:
+    with two_groups(tmp_path, "max_msgs: 1") as (one, two):
+        configure(tmp_path / "one.conf", '">" {}', "partitioning: true", f"max_msgs: 3, {BOUNDED}")
+        await reload(one)
+        async with Clients(one.url) as clients:
+            await publish_numbered(await clients.connect(cluster_id=CLUSTER_ID), "jobs", 1)
+        await admin(one.url, "channels", "move", "jobs", "--to=two", "--accept-settings", f"--cluster={CLUSTER_ID}")
+        limits = await limits_in_effect(two)
+        assert (limits["max_msgs"], limits["refuse_when_full"], limits["is_inherited"]) == (3, True, True)
 
 
 @pytest.mark.spec("B478", "O984")

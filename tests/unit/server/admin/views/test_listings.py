@@ -2,14 +2,19 @@
 
 import io
 import json
+from types import SimpleNamespace
+from urllib.parse import urlsplit
 
 import pytest
 from rich.console import Console
 
 from server.admin.consumers.durable_list import durables_table
 from server.admin.views.listings import pending_of, state, subscriptions_of, subscriptions_table
+from server.config.models.channel_limits import EffectiveLimits
+from server.config.units import SECOND_NS
 from tests.support.commands.admin_process import in_process
 from tests.unit.server.admin.web_server import web_server
+from tests.unit.server.monitoring.page_harness import busy, pages, source_of
 
 
 def subscription(client_id="", *, last_sent, pending=0, **more):
@@ -109,6 +114,58 @@ def test_pending_fits_80_columns_without_wrapping_ordinary_names():
     table = subscriptions_table([row | {"channel": "orders", "lag": 9999, "is_falling_behind": True}], has_rates=True)
     _, line = Console(width=80).render_lines(table)
     assert line[0].text.endswith("growing  late acks")
+
+
+def channel_info(limits, *options, overridden=()):
+    """Run `channels info` against a leader that applies `limits`. With None, the node is not the leader."""
+    source = source_of(busy().state)
+    if limits is not None:
+        source.registry = SimpleNamespace(limits=SimpleNamespace(of=lambda _name: limits, overridden=overridden))
+
+    def respond(request):
+        url = urlsplit(request.path)
+        response = pages(source).respond(url.path, url.query)
+        return 200, {}, "{}" if response is None else "".join(response.body)
+
+    with web_server(respond) as address:
+        done = in_process("channels", "info", "audit", "--monitor", address, *options)
+    assert (done.status, done.err) == (0, "")
+    return done
+
+
+@pytest.mark.spec("O1696")
+def test_channel_info_shows_every_limit_and_the_settings_that_are_on():
+    limits = EffectiveLimits(
+        max_subs=5,
+        max_msgs=0,
+        max_bytes=2048,
+        max_age_ns=60 * SECOND_NS,
+        max_inactivity_ns=0,
+        redelivery_backoff_ns=(SECOND_NS, 5 * SECOND_NS),
+        remove_acked=True,
+        keep_for=("[red]billing",),
+        keeps_for_all=True,
+    )
+    *rows, note = channel_info(limits, overridden={"audit"}).out.splitlines()[4:]
+    assert dict(row.split(maxsplit=1) for row in rows) == {
+        "max_subs": "5",
+        "max_msgs": "unlimited",
+        "max_bytes": "2.00 KB",
+        "max_age": "1m0s",
+        "max_inactivity": "unlimited",
+        "redelivery_backoff": "1s, 5s",
+        "remove_acked": "true",
+        "keep_for": '"[red]billing", and every other durable',
+    }
+    assert "keeps earlier settings" in note
+    assert "earlier settings" not in channel_info(limits).out
+    assert channel_info(limits, "--json").document["limits"]["max_age"] == 60 * SECOND_NS
+
+
+@pytest.mark.spec("O1696")
+def test_channel_info_does_not_present_the_configuration_of_a_follower_as_the_limits_in_effect():
+    assert channel_info(None).out.splitlines()[-1].startswith("The limits in effect are unknown")
+    assert channel_info(None, "--json").document["limits"] is None
 
 
 LISTINGS = ["channels ls", "channels info orders", "subs ls", "durables ls", "clients ls", "pending"]
