@@ -32,6 +32,7 @@ from server.monitoring.source import (
     StorageStatistics,
 )
 from server.monitoring.status.slow_disk import DiskSample, SlowDisk
+from server.node.access.shared_settings import settings_digests
 from server.node.leader.components import Components
 from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess
@@ -73,6 +74,9 @@ class NodeMonitoringSource:
     _rules: LimitRules | None = None
     _rules_built_from: Options | None = None
     """The options for which `_rules` is cached."""
+    _digests: Mapping[str, int] = field(default_factory=dict)
+    _digests_built_from: Options | None = None
+    """The options for which `_digests` is cached."""
     _lag_ns: int = 0
     """How late the event loop ran the last sample's timer."""
     load: LoopLoad = field(default_factory=LoopLoad)
@@ -225,7 +229,15 @@ class NodeMonitoringSource:
             awaiting_restart=tuple(self.awaiting_restart()),
             renewal_error=next((renewal.error for renewal in stages.renewals if renewal.error), ""),
             jetstream_fault="" if self.nats.child is None else self.nats.child.statistics().jetstream_fault,
+            settings_digests=self._settings_digests() if is_clustered else {},
         )
+
+    def _settings_digests(self) -> Mapping[str, int]:
+        options = self.options()
+        if self._digests_built_from is not options:  # a reload replaces the options
+            self._digests = settings_digests(options)
+            self._digests_built_from = options
+        return self._digests
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         broker = self._broker

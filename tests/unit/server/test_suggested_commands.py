@@ -88,6 +88,7 @@ def troubled_node(name: str) -> facts.NodeFacts:
         open_fds=1,
         max_fds=1,
         limits_digest=1,
+        settings_digests={"users": 1},
         expiring=tuple(Expiring(kind, name, name, "today", has_expired=True) for kind in (JWT, "certificate")),
         undated=(name,),
         premature=(name,),
@@ -142,7 +143,7 @@ def all_problems(name: str) -> list[Problem]:
         copies=[copy.model_copy(update={"appending": 1})],
         moves=[facts.UnfinishedMove(name, name, name, "copying", name)],
     )
-    peer = facts.NodeFacts(id=name, version=name, limits_digest=2)
+    peer = facts.NodeFacts(id=name, version=name, limits_digest=2, settings_digests={"users": 2})
     peers = {
         "diverged": replace(peer, is_diverged=True, snapshot_space=SnapshotSpace(2, 1)),
         "rebuilding": replace(peer, shortage=name, set_aside=name),

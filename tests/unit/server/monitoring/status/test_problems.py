@@ -276,3 +276,25 @@ def test_node_below_the_previous_release_is_an_error(version, is_too_old, is_up)
     errors = [one for one in problems if (one.kind, one.severity) == ("version", "error")]
     assert [one.node for one in errors] == (["b"] if is_too_old else [])
     assert all(one.advice.startswith("Stop all nodes") for one in errors)
+
+
+@pytest.mark.spec("O1695")
+def test_one_warning_names_each_member_with_other_settings_and_what_differs():
+    digests = {"users": 1, "permissions": 1, "mirrors": 1}
+    own = replace(A, settings_digests=digests)
+    peers = {
+        "c": replace(B, settings_digests={"mirrors": 2}),
+        "b": replace(B, settings_digests=digests | {"users": 2, "permissions": 2}),
+        "same": replace(B, settings_digests=digests),
+        "external-nats": replace(B, settings_digests={"mirrors": 1}),
+        "older": B,
+        "newer": replace(B, settings_digests=digests | {"another topic": 2}),
+        "removed": replace(B, settings_digests={"users": 2}, is_member=False),
+    }
+    problems, _ = find_problems(Facts(own=own, peers=peers))
+    (warning,) = (one for one in problems if one.kind == "settings_differ")
+    assert warning.text == (
+        'the settings of "a" differ from those of "b" in NATS users and NATS permissions,'
+        ' and of "c" in JetStream mirrors or sources'
+    )
+    assert "password or token is not detected" in warning.advice

@@ -354,3 +354,16 @@ def test_leader_without_its_lease_has_no_publish_rates(leader):
     assert source.publish_rates() is leader.leadership.components.publish_rates
     leader.leadership.suspend()
     assert source.publish_rates() is None
+
+
+@pytest.mark.spec("O1695")
+def test_checksums_of_the_settings_are_computed_once_per_reload_and_only_in_a_cluster():
+    assert alone().status().settings_digests == {}
+
+    source = alone(**CLUSTERED)
+    before = source.status().settings_digests
+    assert source.status().settings_digests is before
+
+    reloaded = source.options().model_copy(update={"user": "shop"})
+    source.options = lambda: reloaded
+    assert source.status().settings_digests["users"] != before["users"]
