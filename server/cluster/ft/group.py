@@ -76,6 +76,11 @@ class FtGroup:
         return self._active is not None or self._standby.has_active
 
     @property
+    def has_other_store(self) -> bool:
+        """Whether this server is a standby that does not see the active server's store."""
+        return self._active is None and self._standby.has_other_store
+
+    @property
     def is_certain(self) -> bool:
         """Whether this server is active and sure that no standby has taken the store lock. This check is cheap."""
         return self._active is not None and self._active.is_certain

@@ -43,10 +43,17 @@ class Standby:
         self._is_comparing = False
         self._compared_id = ""
         """The active server's store ID when it was last verified against this standby's store, to avoid rechecking."""
+        self._differing_id = ""
+        """The active server's store ID if the last comparison found another store here, and otherwise ""."""
 
     @property
     def has_active(self) -> bool:
         return self._watch.has_active
+
+    @property
+    def has_other_store(self) -> bool:
+        """Whether this standby knows that it does not see the active server's store, and so cannot take over."""
+        return bool(self._differing_id) and self._differing_id == self._watch.store_id
 
     def on_heartbeat(self, heartbeat: Heartbeat | None) -> None:
         """Record a heartbeat. If it has a new store ID, check that this standby sees the same store."""
@@ -112,7 +119,7 @@ class Standby:
                 logger.error("ft: error attempting to get the store lock: %s", error)  # noqa: TRY400  not a bug
             return False
         if result is _Outcome.OTHER_STORE:
-            self._log_other_store()
+            self._report_other_store()
         # If there is an active server now, another standby was faster and has already sent a heartbeat.
         if result is _Outcome.TAKEN and not self._watch.has_active and self._should_log("taken"):
             logger.info("ft: unable to get store lock at this time, going back to standby")
@@ -152,12 +159,15 @@ class Standby:
                 return  # the next attempt to acquire the lock reports the error
             if future.result() in (None, active_id):
                 self._compared_id = active_id
+                self._differing_id = ""
             elif not self._is_cancelled:
-                self._log_other_store()
+                self._report_other_store()
 
         asyncio.wrap_future(start_in_thread(self._lock.store_id)).add_done_callback(compared)
 
-    def _log_other_store(self) -> None:
+    def _report_other_store(self) -> None:
+        self._differing_id = self._watch.store_id
+        self._compared_id = ""  # so that the next heartbeat compares the stores again
         if self._should_log("other store"):
             logger.error(
                 "ft: this store is not the one that server %s was using: is the shared file system mounted?",

@@ -210,6 +210,7 @@ class NodeMonitoringSource:
             is_nats_unresponsive=stages.router is not None and stages.router.connection.is_unresponsive,
             are_queue_groups_blocked=leadership is not None and leadership.are_queue_groups_blocked(),
             is_standby=self._is_standby(),
+            has_other_store=self._is_standby() and stages.ft_group is not None and stages.ft_group.has_other_store,
             takeover_obstacle=stages.takeover.obstacle,
             is_member=not needs_raft or (raft is not None and raft.is_member),
             is_in_sync=not needs_raft or (raft is not None and raft.is_in_sync),

@@ -158,6 +158,15 @@ def test_takeover_on_a_shared_directory_keeps_all_messages(tmp_path: Path) -> No
         assert f'"{pair.active.directory}" is on a network file system (fuse)' in pair.active.log
 
 
+@pytest.mark.spec("O460")
+def test_status_fails_if_the_standby_has_another_directory(tmp_path: Path) -> None:
+    with NatsProcess() as nats, FtPair(nats.url, tmp_path / "shared", tmp_path / "mistyped") as pair:
+        pair.standby.wait_for_log("this store is not the one")
+        urls = ("--monitor", pair.active.monitoring_url, "--monitor", pair.standby.monitoring_url)
+        result = in_process("status", "--fail-on-error", *urls)
+    assert (result.status, "this standby cannot take over" in result.out + result.err) == (1, True), result
+
+
 @pytest.mark.spec("O450", "O467")
 def test_both_partitions_accept_publishes_after_a_failover_in_one(tmp_path: Path) -> None:
     """With partitioning, each set of channels has its own active and standby server."""

@@ -159,3 +159,23 @@ def test_standby_does_not_activate_on_an_unmounted_share(waiting, caplog):
     server.lock.data = "x"
     server.loop.move(1.3)
     assert server.won.result() is True
+
+
+@pytest.mark.spec("O460")
+def test_standby_knows_of_another_store_until_the_share_is_mounted(waiting):
+    server = waiting(StubLock(answer=True, store_id=""))
+    assert not server.standby.has_other_store
+    server.heard(BEAT)
+    assert server.standby.has_other_store
+
+    server.lock.data = "x"
+    server.heard(BEAT)
+    assert not server.standby.has_other_store
+
+    # A share that is unmounted later is noticed only by an attempt to take over.
+    server.lock.data = ""
+    server.loop.move(1.3)
+    assert server.standby.has_other_store
+    server.lock.data = "x"
+    server.heard(BEAT)
+    assert not server.standby.has_other_store
