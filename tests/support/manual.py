@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import textwrap
 
 from tests.support.servers.server_process import REPOSITORY
 
@@ -17,7 +18,8 @@ class Page:
     def __init__(self, name: str, *details: str) -> None:
         self.text = "".join((REPOSITORY / page).read_text(encoding="utf-8") for page in (name, *details))
         self.blocks: list[list[str]] = []
-        for kind, block in re.findall(r"^ *```(\w*)\n(.*?)\n *```$", self.text, re.MULTILINE | re.DOTALL):
+        for kind, indented in re.findall(r"^ *```(\w*)\n(.*?)\n *```$", self.text, re.MULTILINE | re.DOTALL):
+            block = textwrap.dedent(indented)  # the block may be part of a numbered step
             if kind != "text":
                 self.blocks.append([block])
             elif self.blocks:

@@ -340,6 +340,7 @@ def finish(terminal: Terminal, machines: Machines, shop: Shop, page: Page) -> No
 
 def test_from_the_original_to_plain_nats(tmp_path: Path) -> None:
     page = Page("docs/operate/jetstream/applications.md")
+    page.take("permissions")  # test_permissions.py runs it
     with open_terminal(tmp_path) as terminal:
         machines, shop = Machines(terminal, tmp_path), Shop(terminal, tmp_path)
         for node in NODES:
