@@ -90,6 +90,11 @@ class NodeQueries:
         """Return the feature level of every other member and reachable node. It is 0 for an unreachable member."""
         return {} if self._peers is None else self._peers.feature_levels()
 
+    def member_releases(self) -> dict[str, str]:
+        """Return the release of every other member and reachable node by its ID. It is "" for an unreachable member."""
+        unknown = {member.node_id: "" for member in self.feature_levels()}
+        return unknown | {member.node_id: info.release for member, info in self.peer_infos().items()}
+
     def is_full(self, member: Member) -> bool:
         """Return whether another node reports that its disk is full (O603)."""
         info = self.peer_infos().get(member)

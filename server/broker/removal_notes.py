@@ -60,6 +60,17 @@ def of_consumer(channel: Channel, record: Consumer, action: str, cause: Cause, *
     return describe(channel, action, cause, durable=record.durable_name, **owner, **details)
 
 
+def of_pause(channel: Channel, service: str, requester: Requester, *, is_paused: bool) -> str:
+    """Describe a pause or a resume, which removes nothing but is logged on every node too (O1721)."""
+    return describe(channel, "pause" if is_paused else "resume", requester, durable=service)
+
+
+def is_of_pause(note: str) -> bool:
+    """Return whether `note` describes a pause or a resume."""
+    _, _, rest = note.partition(" ")  # a channel's name has no space
+    return rest.startswith(("action=pause ", "action=resume "))
+
+
 def of_limits(channel: Channel, limits: Limits) -> str:
     """Describe what new `limits` remove from a channel, or return "" if they remove nothing.
 

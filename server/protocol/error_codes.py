@@ -13,6 +13,7 @@ class ErrorCode(StrEnum):
     UNKNOWN_REQUEST = "unknown_request"
     UNKNOWN_FIELD = "unknown_field"
     NO_CHANNEL = "no_channel"
+    NO_DURABLE = "no_durable"
     NOT_SERVED = "not_served"
     CHANNEL_DELETING = "channel_deleting"
     NOT_LEADER = "not_leader"

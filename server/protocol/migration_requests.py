@@ -29,6 +29,7 @@ class MigratingDurable(Reply):
     backlog: int
     """The number of stored messages that the durable itself has not acknowledged."""
     is_moved: bool
+    is_paused: bool = False
     stream: str = ""
     consumer: str = ""
     """The consumer in the durable's mark. For a durable that has not moved, one that exists nevertheless, or ""."""

@@ -127,6 +127,8 @@ def describe_position(position: ConsumerPosition) -> str:
         text += f". {consumer} is deleted"
     elif position.kept:
         text += f". {consumer} is kept, because {position.kept}"
+    if position.is_paused:
+        text += ". Its name is paused, so it receives nothing until `stan-admin durables resume`"
     return text
 
 

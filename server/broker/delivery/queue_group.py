@@ -67,7 +67,7 @@ class QueueGroupDispatcher(Dispatcher):
         once the messages of its slot's previous owner are reassigned."""
         self._choice: MemberChoice[QueueMember] = MemberChoice(self.window.held, self.window.changed)
         self._present: set[int] = set()
-        """The slots of the members that are neither absent nor standbys. Redelivery pauses while there are none.
+        """The slots of the members that are neither absent nor standbys. Redelivery waits while there are none.
 
         Invariant: like the slots in `_choice` and `_congested`, they are in `_members`.
         """

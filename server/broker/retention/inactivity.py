@@ -12,6 +12,7 @@ from server.broker.channels import Channels
 from server.broker.deadlines import Deadlines
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load
+from server.broker.pauses import paused_services
 from server.broker.retention.acked import RETRY_NS
 from server.broker.shell import Shell
 from server.broker.unapplied import UnappliedChanges
@@ -186,10 +187,13 @@ class Inactivity:
             self.start_timer()
 
     def has_consumers(self, channel: Channel) -> bool:
-        """Return whether the channel has an online or new subscription, a lagging mirror, or a moved durable.
+        """Return whether the channel has an online or new subscription, a lagging mirror, a moved durable or a pause.
 
-        A moved durable's record is needed to recreate its JetStream consumer, and to roll the move back (O1283).
+        A moved durable's record is needed to recreate its JetStream consumer, and to roll the move back (O1283). A
+        paused service needs its backlog, even if its workers have left (B503).
         """
+        if paused_services(channel) or channel.channel_id in self.unapplied.pauses:
+            return True
         if self.unapplied.has_online(channel) or self.channels.bridge.is_behind(channel):
             return True
         return any(one.moved or self.unapplied.may_change_mark(one) for one in self.state.consumers_of(channel))

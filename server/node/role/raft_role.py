@@ -348,6 +348,7 @@ class RaftRole:
                     on_fatal=self.raft.fail,
                     on_unreadable=self._on_unreadable,
                     start_scrub=self.healer.scrub_all,
+                    member_releases=self.raft.member_releases,
                     disk=self.space,
                     memory=self._memory,
                     follower_memory=self._memory_reports.received,

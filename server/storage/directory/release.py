@@ -37,8 +37,12 @@ def read_newer_release(journal: Path) -> str | None:
 
 
 def is_newer(release: str) -> bool:
-    other, own = ([int(number) for number in re.findall(r"\d+", text)[:3]] for text in (release, VERSION))
-    return other > own
+    return release_numbers(release) > release_numbers(VERSION)
+
+
+def release_numbers(release: str) -> list[int]:
+    """Return the major, minor and patch numbers of a release, which order it among others."""
+    return [int(number) for number in re.findall(r"\d+", release)[:3]]
 
 
 def newer_release_text(subject: str, release: str) -> str:

@@ -287,3 +287,14 @@ def test_empty_channel_is_deleted_after_an_earlier_move(channel):
     for command in ("rm-several", "purge", "delete"):
         assert channel.run(command, "--yes").status == 0
     assert channel.state() is None
+
+
+@pytest.mark.spec("B500", "O1722")
+def test_pause_moves_with_its_channel_and_a_pattern_finds_it(channel):
+    def durables(command, name):
+        done = in_process("durables", command, name, "first", "--json", "--server", channel.url)
+        return [one["channel"] for one in done.document if one.get("is_changed")]
+
+    assert durables("pause", channel.name) == [channel.name]
+    asyncio.run(channel.move())
+    assert durables("resume", "orders.*") == [channel.name]

@@ -378,6 +378,7 @@ class Leader:
         self.leadership = Leadership(
             NodeServices(
                 start_scrub=lambda done: done({"": ""}),
+                member_releases=dict,
                 disk=self.disk,
                 options=self.options,
                 parser=self.parser,

@@ -72,6 +72,8 @@ class DeliveryHistory:
     """The holder received the sequences from this one on after its first copy of the message. 0 if it may have none."""
     has_failed: bool
     """Whether a live subscriber has left it unacknowledged, so that a redelivery starts a backoff (B275)."""
+    pauses: int
+    """The number of pauses that preceded the latest delivery. A later one excuses the delivery."""
     state: PendingState = PendingState.IN_FLIGHT
     is_counted: bool = False
     """Whether the latest delivery has counted as an attempt."""
@@ -86,7 +88,7 @@ class DeliveryHistory:
 class PendingMessages:
     """The histories of one dispatcher's pending messages. Invariant: the totals agree with the histories."""
 
-    __slots__ = ("_changed", "_counts", "_record", "histories", "idle", "waiting_suspects")
+    __slots__ = ("_changed", "_counts", "_excused_to", "_pauses", "_record", "histories", "idle", "waiting_suspects")
 
     def __init__(self, record: Consumer, counts: dict[int, int]) -> None:
         """Share `counts`, the redelivery count of each sequence, with the ack window.
@@ -102,6 +104,19 @@ class PendingMessages:
         self._counts = counts
         self._changed: dict[int, None] = {}
         """The sequences whose tally has yet to be replicated."""
+        self._pauses = 0
+        """The number of calls of `excuse`."""
+        self._excused_to = 0
+        """The last sequence that was sent before the latest pause."""
+
+    def excuse(self, last_sent: int) -> None:
+        """Note a pause. No delivery so far, of the sequences up to `last_sent`, can become an attempt (B501)."""
+        self._pauses += 1
+        self._excused_to = last_sent
+
+    def is_excused(self, history: DeliveryHistory) -> bool:
+        """Return whether the message's latest delivery preceded a pause."""
+        return history.pauses < self._pauses
 
     def ensure_history(self, seq: int, slot: int, sent_ns: int) -> DeliveryHistory:
         """Return the history of a pending message. If it has none, create one that is in flight since `sent_ns`."""
@@ -110,8 +125,9 @@ class PendingMessages:
             attempts, interruptions = divmod(self._record.tallies.at(seq), TALLY_PER_ATTEMPT)
             has_failed = bool(attempts or stored_promise(self._record, seq))
             history = DeliveryHistory(
-                slot, attempts, interruptions, sent_ns, followed_by=seq + 1, passed_from=seq + 1, has_failed=has_failed
-            )
+                slot, attempts, interruptions, sent_ns, followed_by=seq + 1, passed_from=seq + 1, has_failed=has_failed,
+                pauses=0 if seq <= self._excused_to else self._pauses,
+            )  # fmt: skip
             self.histories[seq] = history
             self._counts.setdefault(seq, attempts)
         return history
@@ -151,7 +167,7 @@ class PendingMessages:
         self._add_to_totals(history, -1)
         before = (history.attempts, history.interruptions)
 
-        if is_attempt and not history.is_counted:
+        if is_attempt and not history.is_counted and not self.is_excused(history):
             history.attempts += 1
             history.is_counted = True
         history.interruptions = max(min(history.interruptions + interruptions, SUSPECT_AT), 0)
@@ -173,6 +189,7 @@ class PendingMessages:
         history.slot = slot
         history.followed_by = followed_by
         history.is_counted = False
+        history.pauses = self._pauses
         return history
 
     def extended(self, history: DeliveryHistory, now_ns: int) -> None:

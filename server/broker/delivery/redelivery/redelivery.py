@@ -25,6 +25,7 @@ from server.broker.delivery.redelivery_deadlines import (
     next_periodic_deadline,
 )
 from server.broker.delivery.scheduler import Scheduler
+from server.broker.pauses import was_ever_paused
 from store.entries.message import redelivered, timestamp_ns
 from store.machine.state import QueueGroup
 
@@ -80,7 +81,7 @@ class Redelivery:
         self._first_pass_ns = NEVER_NS
         """The first pass consists of the redeliveries that are due by this time."""
         self._suspended_until_ns = LONG_AGO_NS
-        """The time when redelivery last resumed after an outage or a congestion. NEVER_NS while it is suspended."""
+        """The time when redelivery last resumed after an outage, a congestion or a pause. NEVER_NS meanwhile."""
         self._tasks: deque[Iterator[None]] | None = None
         """The unfinished tasks that set deadlines, oldest first. Redelivery waits until they are complete."""
 
@@ -143,6 +144,9 @@ class Redelivery:
     def ensure_retries(self, inherited: InheritedMessages = InheritedMessages(0)) -> Retries:  # noqa: B008  it is immutable
         if self.retries is None:
             self.retries = Retries(self._dispatcher, inherited)
+            # The log does not record when a pause ended, so any delivery so far may have preceded one.
+            if was_ever_paused(self._dispatcher.channel):
+                self.excuse_deliveries()
         return self.retries
 
     def begin_pass(self, steps: Iterator[None]) -> None:
@@ -150,12 +154,21 @@ class Redelivery:
         self.in_first_pass = True
         self.add_task(steps)
 
-    def resume(self, now_ns: int) -> None:
-        """End an operator's pause. The overdue messages go first, and no earlier delivery counts as an attempt."""
+    def excuse_deliveries(self) -> None:
+        """Ensure that no delivery so far becomes an attempt, because the cause of a pause may have failed it (B501)."""
+        if self.retries is not None:
+            self.retries.pending.excuse(self._dispatcher.window.next_seq - 1)
+
+    def abandon_trial(self, subscriber: Subscriber) -> None:
+        """End the subscriber's trial, if it has one, without a verdict."""
+        if self.retries is not None:
+            self.retries.trials.left(subscriber)
+
+    def resume(self) -> None:
+        """Continue after a pause, with the suspects and the overdue messages before any new one."""
         self._first_pass_ns = NEVER_NS
         self.in_first_pass = True
         if self.retries is not None:
-            self.retries.excused_until_ns = now_ns
             self.retries.trials.recheck_all()
         self._scheduler.wake(self._dispatcher)
 

@@ -62,8 +62,6 @@ class Retries:
         self._buffers: dict[Subscriber, SubscriberBuffer] = {}
         self._unconfirmed: dict[Subscriber, list[Deadline]] = {}
         """The expired deadlines of each subscriber's UNCONFIRMED messages, which none may overtake. Some are stale."""
-        self.excused_until_ns = LONG_AGO_NS
-        """The end of the last pause. An earlier delivery is not an attempt."""
         self._stored_from = 0
         """The channel's first sequence when the delays of removed messages were last ended."""
 
@@ -125,7 +123,7 @@ class Retries:
             pending.enter(history, PendingState.DUE)
         elif seq <= self._inherited.last_seq and not is_tracked:
             self._inherit(seq, slot)
-        elif subscriber is None or not self._is_judging or history.sent_ns < self.excused_until_ns:
+        elif subscriber is None or not self._is_judging:
             pending.failed(seq, is_attempt=False)
         else:
             buffer = self._ensure_buffer(subscriber)
@@ -135,6 +133,9 @@ class Retries:
                 # passed, so that older messages are judged first.
                 later.append((seq, slot, restarted_until_ns))
                 buffer.note_expired(seq, now_ns)  # a newer message ahead of it is not the oldest
+            elif pending.is_excused(history):
+                # It needs no verdict, and new messages would overtake it while it waited for a probe.
+                pending.lost(seq, slot)
             else:
                 self._expire(deadline, history, subscriber, now_ns)
 
@@ -363,7 +364,7 @@ class Retries:
 
         self.pending.ensure_history(seq, holder.record.slot, now_ns)
         is_attempt = self._dispatcher.limits.max_deliveries > 0 and not self._is_rejected(seq)
-        self.pending.failed(seq, is_attempt=is_attempt and not self._dispatcher.is_paused)
+        self.pending.failed(seq, is_attempt=is_attempt)
         self.trials.end(seq, holder.record.slot)
         self.promises.set(seq, Promise(PromiseReason.NAK, now_ns + delay_ns) if delay_ns else None)
 

@@ -85,6 +85,7 @@ def test_state_lag_and_next_step_of_a_channel(stored, status, expected):
         ({}, ("not moved", 3, MOVE)),
         ({"client": "", "group": "g"}, ("not moved", 3, "stan-admin jetstream move-durable a d --group g")),
         ({"stream": "A", "consumer": "d", "is_online": True}, ("both", 3, MOVE)),
+        ({"is_paused": True}, ("paused", 3, "stan-admin durables resume a d")),
         (MOVED, ("done", 9, "")),
         (MOVED | {"problem_kind": "consumer_lost", "dropped": 4}, ("lost", 9, "")),
         (MOVED | {"dropped": 4}, ("lost", 9, "")),

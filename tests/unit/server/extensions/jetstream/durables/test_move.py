@@ -774,3 +774,52 @@ def test_rollback_accepts_removed_messages_that_the_consumer_has_acknowledged(le
     purge(leader, 4)
     bridge.consumers["d"]["ack_floor"]["stream_seq"] = 103
     assert ask(leader, BACK, **DURABLE) == MOVED | {"next": 4, "repeated": 0, "was_moved": True}
+
+
+# ---- pauses
+
+PAUSE = "change.durables.pause"
+SERVICE = {"channel": "foo", "service": "d"}
+
+
+@pytest.mark.spec("O1720")
+@pytest.mark.parametrize("verb", [MOVE, PLAN])
+def test_paused_durable_does_not_move(leader: Leader, bridge: Any, verb: str) -> None:
+    ask(leader, PAUSE, **SERVICE, paused=True)
+    send(leader, verb, **DURABLE)
+    assert "the durable is paused" in reply(leader)["error"]
+    assert (mark_of(leader), bridge.consumers) == (None, {})
+
+
+@pytest.mark.spec("O1720")
+def test_pause_that_is_not_committed_yet_stops_a_running_move(leader: Leader) -> None:
+    send(leader, MOVE, **DURABLE)
+    leader.loop.move(CREATION_S - 1)
+    leader.log.is_applying_at_once = False
+    send(leader, PAUSE, **SERVICE, paused=True)
+    assert "the durable is paused" in reply(leader)["error"]
+
+
+@pytest.mark.spec("O1720")
+def test_durable_that_is_moving_or_has_moved_cannot_be_paused(leader: Leader) -> None:
+    leader.log.is_applying_at_once = False
+    send(leader, MOVE, **DURABLE)
+    leader.loop.move(CREATION_S + 1)
+    assert "is moving to or from JetStream" in refusal(leader, PAUSE, **SERVICE, paused=True)
+
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    assert reply(leader) == {"result": MOVED}
+    for verb in (PAUSE, "read.durables.pause"):
+        assert "has moved to JetStream" in refusal(leader, verb, **SERVICE, paused=True)
+
+
+@pytest.mark.spec("O1720")
+def test_moved_durable_whose_namesake_is_paused_can_move_back_and_is_then_paused(leader: Leader) -> None:
+    move(leader)
+    leader.client("namesake").subscribe("foo", "other", durable="d")
+    assert ask(leader, PAUSE, **SERVICE, paused=True) == {"is_changed": True, "moved": 1}
+    assert "error" not in move(leader)  # a repeated move repairs the consumer
+
+    send(leader, BACK, **DURABLE)
+    assert reply(leader)["result"]["is_paused"]
