@@ -18,7 +18,7 @@ from raft.engine import codec
 from raft.journal import extent, frame, identity, record, sealing
 from raft.journal.log import BASE_COMMAND
 from raft.membership import Member
-from server.broker import queue_mark
+from server.broker import pauses, queue_mark
 from server.broker.delivery.redelivery.pending import PendingMessages
 from server.broker.delivery.redelivery.promises import Promise, PromiseReason
 from server.broker.limits import protection
@@ -399,6 +399,7 @@ SAMPLES = {
         lambda it: {key: value for key, value in it.encode().items() if value},  # the store keeps no empty value
         lambda parts: replace(queue_mark.QueueMark.decode(parts, trusts_position=False), proposed={}),
     ),
+    "kept.paused": single(("audit", "billing:workers"), pauses.encode, pauses.decode),
     "queue.departures": single(
         queue_mark.Departures({"a" * 12: queue_mark.Position(5, 6)}, {"b" * 12: 7}),
         queue_mark.Departures.encode,

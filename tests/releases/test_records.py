@@ -27,7 +27,7 @@ RECORDED = {
     for name, parts in json.loads(path.read_text()).items()
 }
 
-UNRELEASED: dict[str, Parts] = {}
+UNRELEASED: dict[str, Parts] = {"kept.paused": {"": b'["audit","billing:workers"]'}}
 """The bytes that the page declares for the samples that no release has recorded yet."""
 
 EXPECTED = RECORDED | {("unreleased", name): parts for name, parts in UNRELEASED.items()}

@@ -79,6 +79,7 @@ _ERROR_CODES: Final = {
     ErrorCode.UNKNOWN_REQUEST: "The server does not know the subject's verb.",
     ErrorCode.UNKNOWN_FIELD: "A request that destroys data has a field that the server does not know.",
     ErrorCode.NO_CHANNEL: "The channel does not exist.",
+    ErrorCode.NO_DURABLE: "The channel has no durable with the name to pause or resume.",
     ErrorCode.NOT_SERVED: "The channel belongs to another partition. This error is sent only through `local://`.",
     ErrorCode.CHANNEL_DELETING: "The channel is being deleted, or moved to another cluster group.",
     ErrorCode.NOT_LEADER: "The node is no longer the leader, and changed nothing. The request can be repeated.",
