@@ -20,6 +20,7 @@ from server.admin.views.listings import (
     Offset,
     OnlyChannel,
     listing,
+    note_pauses,
     read_channel,
     read_channels,
     subscriptions_of,
@@ -87,6 +88,7 @@ def show_channel(
         subscriptions = subscriptions_of(channel)
         document = channel | {"subscriptions": subscriptions}
         show(document, as_json=as_json, render=lambda: _channel_tables(channel, subscriptions))
+        note_pauses(subscriptions, server, as_json=as_json)
 
 
 def _channel_tables(channel: Entry, subscriptions: Sequence[Entry]) -> Group:

@@ -35,7 +35,7 @@ async def test_paused_durable_is_shown_with_a_command_that_resumes_it() -> None:
             await worker.wait_count(1)
             await admin(f"durables pause jobs billing --group workers --server {server.url}")
 
-            for listing in ("durables ls", "subs ls", "pending"):
+            for listing in ("durables ls", "subs ls", "pending", "channels info jobs"):
                 done = await admin(f"{listing} --monitor {server.monitoring_url}")
                 assert "paused" in done.out.split()
                 assert RESUME in done.err
