@@ -1,4 +1,4 @@
-"""Configurations that other programs wrote for the original, and those in the operator's manual, start this server.
+"""Configurations that other programs wrote for the original start this server.
 
 They are used verbatim, except for addresses and directories.
 """
@@ -18,7 +18,7 @@ from tests.support.monitoring.pages import fetch, page
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, free_port
 from tests.support.servers.processes import START_TIMEOUT_S
-from tests.support.servers.server_process import READY_TEXT, REPOSITORY, ServerProcess
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
 
 POLL_S = 0.02
 """The interval in seconds between readiness checks."""
@@ -71,15 +71,13 @@ def on_loopback(text: str, folder: Path) -> list[Pod]:
         (place / "auth.conf").write_text((folder / "auth.conf").read_text())
         found = re.sub(r"nats://(stan-\d)[\w.-]*:6222", lambda match: f"nats://{HOST}:{ports[match[1]][2]}", text)
         for written, local in (
-            (r'http: (8222|"127\.0\.0\.1:8222")', f'http: "{HOST}:{http}"'),
-            (r'listen: "0\.0\.0\.0:4222"', ""),
-            (r'port: 6222|listen: "0\.0\.0\.0:6222"', f'listen: "{HOST}:{route}"'),
-            (r"/data/stan", str(place)),
-            (r"(dir|log_path): (data|log)\b", rf"\1: {place}/\2"),
+            ("http: 8222", f'http: "{HOST}:{http}"'),
+            ("port: 6222", f'listen: "{HOST}:{route}"'),
+            ("/data/stan", str(place)),
         ):
-            found = re.sub(written, local, found)
+            found = found.replace(written, local)
         (place / "stan.conf").write_text(f'listen: "{HOST}:{port}"\n{found}')
-        environ = {"POD_NAME": name, "NODE_ID": name, "CLUSTER_ADVERTISE": f"{HOST}:{route}"}
+        environ = {"POD_NAME": name, "CLUSTER_ADVERTISE": f"{HOST}:{route}"}
         pods.append(Pod(["-sc", str(place / "stan.conf")], port=port, http=http, **environ))
     return pods
 
@@ -117,22 +115,12 @@ streaming {
 """The configuration that Argo Events generates. The routes include the node's own."""
 
 
-def guides_configuration() -> str:
-    """Return the configuration file of the cluster guide, with the pods' names for those of its machines."""
-    text = (REPOSITORY / "docs" / "operate" / "cluster.md").read_text()
-    block = next(block for block in text.split("```")[1::2] if "\nstreaming {" in block)
-    return re.sub(r"node-([123])", lambda match: NODES[int(match[1]) - 1], block)
-
-
 @pytest.mark.spec("O172", "O207")
 @pytest.mark.asyncio
-@pytest.mark.parametrize("source", ["Argo Events", "cluster.md"])
-async def test_three_pods_form_a_cluster_from_one_configuration_file_written_for_the_original(
-    source: str, tmp_path: Path
-) -> None:
+async def test_three_pods_form_a_cluster_from_one_configuration_file_written_for_the_original(tmp_path: Path) -> None:
     """The file takes the node ID from the environment, and may include an empty credentials file."""
     (tmp_path / "auth.conf").write_text("")
-    pods = on_loopback(EVENT_BUS if source == "Argo Events" else guides_configuration(), tmp_path)
+    pods = on_loopback(EVENT_BUS, tmp_path)
     with running(pods):
         for pod in pods:
             assert page(f"{pod.monitoring_url}/streaming/serverz")["node_id"] in NODES

@@ -23,6 +23,14 @@ from tests.support.network.ports import HOST
 from tests.support.original.cluster import PUBLISH, OriginalLog, field, operation, snapshot
 from tests.support.original.store import OriginalStore, message
 from tests.support.original.tables import OriginalTables
+from tests.support.servers.guide_cluster import (
+    NODES,
+    create_machines,
+    with_address,
+    with_tls,
+    with_user,
+    write_configuration,
+)
 from tests.support.servers.releases import NEWEST
 from tests.support.servers.server_process import REPOSITORY
 from tests.support.stores.databases import created, shared_server
@@ -91,50 +99,71 @@ def test_readme(terminal: Terminal) -> None:
     assert page.blocks == []
 
 
-def test_route_password(terminal: Terminal, tmp_path: Path) -> None:
-    terminal.run(*Page("docs/reference/security.md").take("routes.conf"))
-    start, ready = Page("docs/tutorial.md").take("for n in 1 2 3")
-    terminal.run(re.sub(r"-routes \S+", "-c routes.conf", start), ready)
-    terminal.run("head -n 1 </dev/tcp/127.0.0.1/6222", 'INFO …"auth_required":true…')
-    assert (tmp_path / "routes.conf").stat().st_mode & 0o077 == 0
-
-
-def start_three_machines(terminal: Terminal, directory: Path, config: str) -> None:
-    """Start the guide's cluster. Each machine has a directory and a loopback address of its own."""
-    (directory / "hosts").write_text("".join(f"127.0.0.{n} node-{n}\n" for n in (1, 2, 3)))
-    terminal.run("mount --bind hosts /etc/hosts")
+def start_node(terminal: Terminal, node: str) -> None:
+    """Start a node of the guide's cluster. The nodes share this machine, so commands need its file `pid`."""
     (start,) = Page("docs/operate/cluster.md").take("NODE_ID=node-1")
-    for n in (1, 2, 3):
-        (directory / f"node-{n}").mkdir(exist_ok=True)
-        (directory / f"node-{n}/stan.conf").write_text(re.sub(r"0\.0\.0\.0|127\.0\.0\.1", f"127.0.0.{n}", config))
-    starts = [f"(cd node-{n} && exec env {start.replace('node-1', f'node-{n}')}) &" for n in (1, 2, 3)]
-    terminal.run("\n".join(starts), READY)
+    terminal.run(f"(cd {node} && exec env {start.replace('node-1', node)}) &\necho $! >{node}/pid")
 
 
+def wait_for_node(terminal: Terminal, node: str) -> None:
+    probe, _ = Page("docs/operate/cluster.md").take("healthz")
+    terminal.run(f"{with_address(node, probe)}; echo")
+
+
+def start_nodes(terminal: Terminal, directory: Path, config: str) -> None:
+    write_configuration(directory, config)
+    for node in NODES:
+        start_node(terminal, node)
+    for node in NODES:
+        wait_for_node(terminal, node)
+
+
+def reload_nodes(terminal: Terminal, directory: Path, config: str) -> None:
+    write_configuration(directory, config)
+    (reload,) = Page("docs/operate/cluster.md").take("-sl reload")
+    for node in NODES:
+        terminal.run(f"{reload}={node}/pid")
+
+
+@pytest.mark.spec("O152")
 def test_cluster_of_the_guide(terminal: Terminal, tmp_path: Path) -> None:
     page = Page("docs/operate/cluster.md")
-    start_three_machines(terminal, tmp_path, *page.take("streaming {"))
-    terminal.run("until stan-admin status --server local:// --fail-on-error >/dev/null; do sleep 0.2; done")
+    config = create_machines(terminal, tmp_path)
+    assert [(tmp_path / name).stat().st_mode & 0o077 for name in ("secret", "stan.conf")] == [0, 0]
+    terminal.run("NODE_ID=node-1 nats-streaming-server -c stan.conf -t 2>check.txt")
+    assert (tmp_path / "check.txt").read_text() == "nats-streaming-server: configuration is valid\n"
+
+    start_nodes(terminal, tmp_path, config)
     terminal.run(*page.take("stan-admin status"))
+    for port in (4222, 6222):
+        terminal.run(f"head -n 1 </dev/tcp/node-1/{port}", 'INFO …"auth_required":true…')
+
+    reload_nodes(terminal, tmp_path, with_user(config))
+    terminal.run(*page.take("stan-pub"))
+
+    requests = r'CONNECT {"user":"alice","pass":"secret"}\r\nSUB _STAN.raft.> 1\r\nPUB _STAN.data.x 0\r\n\r\n'
+    refusals = ["… Subscription Violation …_STAN.raft.>…", "… Publish Violation …_STAN.data.x…"]
+    terminal.run(f"exec 3<>/dev/tcp/node-1/4222; printf '{requests}' >&3", *refusals)
 
 
 @pytest.mark.full
 def test_secure_cluster_of_the_guide(terminal: Terminal, tmp_path: Path) -> None:
-    page = Page("docs/operate/secure.md")
-    terminal.run(*page.take(">secret"))
-    authority = trustme.CA()
-    for node in ("node-1", "node-2", "node-3"):
-        (tmp_path / node).mkdir()
-        shutil.copy(tmp_path / "secret", tmp_path / node)
-        authority.cert_pem.write_to_path(tmp_path / node / "ca.pem")
-        certificate = authority.issue_cert(node)
-        certificate.cert_chain_pems[0].write_to_path(tmp_path / node / "node.pem")
-        certificate.private_key_pem.write_to_path(tmp_path / node / "node.key")
-    start_three_machines(terminal, tmp_path, *page.take("secret_file"))
+    """TLS is added to the running cluster, which serves clients after each step."""
 
-    publish = "STAN_PASSWORD=secret stan-pub -s tls://node-$n:4222 -c orders -cd node-$n -u alice orders hello"
-    terminal.run("until stan-admin status --server local:// --fail-on-error >/dev/null; do sleep 0.2; done")
-    terminal.run(f"for n in 1 2 3; do {publish}; done", *3 * ["Published [orders] : 'hello'"])
+    def publish_through(node: str) -> None:
+        command = f"STAN_PASSWORD=secret stan-pub -s tls://{node}:4222 -c orders -cd {node} -u alice orders hello"
+        terminal.run(command, "Published [orders] : 'hello'")
+
+    config = with_user(create_machines(terminal, tmp_path))
+    start_nodes(terminal, tmp_path, config)
+    reload_nodes(terminal, tmp_path, with_tls(config))
+    for node in NODES:
+        publish_through(node)
+        terminal.run(f"pid=$(cat {node}/pid); kill $pid; wait $pid")
+        start_node(terminal, node)
+        wait_for_node(terminal, node)
+        publish_through(node)
+
     terminal.run("head -n 1 </dev/tcp/node-1/4222", 'INFO …"connect_urls":["node-…')
     terminal.run("echo PING >/dev/tcp/node-1/6222", "… TLS route handshake error: …")
 
@@ -150,6 +179,10 @@ def test_password_and_tls(terminal: Terminal, tmp_path: Path) -> None:
     page = Page("docs/operate/secure.md")
     terminal.start(*page.take("auth.conf"), READY)
     terminal.run(*page.take("stan-pub"))
+    terminal.stop()
+
+    terminal.start(*page.take("--encrypt"), READY)
+    assert (tmp_path / "key").stat().st_mode & 0o077 == 0
 
 
 def test_tutorial(terminal: Terminal, tmp_path: Path) -> None:

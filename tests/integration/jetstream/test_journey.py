@@ -1,6 +1,6 @@
 """Follows the manual from the original's data to plain nats-server, while a shop's services keep working.
 
-The cluster is that of docs/operate/secure.md. The publishers `shop` and `store` write to `orders.eu` and `orders.us`.
+The cluster is the guide's, with TLS. The publishers `shop` and `store` write to `orders.eu` and `orders.us`.
 `billing` and `invoicing` read the former, and `invoicing` writes to `bills`, which `ledger` reads. The queue group
 `shipping` reads all orders, including those that `branches` writes to 57 more channels.
 
@@ -15,7 +15,6 @@ from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
-import trustme
 
 from tests.support.clients.builds import CLIENTS, stan_client
 from tests.support.clients.jetstream import Application, configure, jetstream_in
@@ -34,12 +33,19 @@ from tests.support.original.cluster import (
     snapshot,
 )
 from tests.support.original.store import OriginalStore, message, protobuf
+from tests.support.servers.guide_cluster import (
+    NODES,
+    create_machines,
+    with_address,
+    with_tls,
+    with_user,
+    write_configuration,
+)
 from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import ServerProcess
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
 
-NODES = ("node-1", "node-2", "node-3")
 ORIGINAL_ORDERS = ("tea", "milk", "cake")
 BRANCHES = tuple(f"orders.branch{number}" for number in range(57))
 SERVICES = {
@@ -82,23 +88,14 @@ class Machines:
     def __init__(self, terminal: Terminal, directory: Path) -> None:
         self._terminal = terminal
         self.directory = directory
-        secure, cluster = Page("docs/operate/secure.md"), Page("docs/operate/cluster.md")
-        (self._config,) = secure.take("secret_file")
+        cluster = Page("docs/operate/cluster.md")
         (self._start,) = cluster.take("NODE_ID=node-1")
         self._wait_ready, _ = cluster.take("healthz")
 
-        (directory / "hosts").write_text("".join(f"{self._address(node)} {node}\n" for node in NODES))
-        terminal.run("mount --bind hosts /etc/hosts")
         terminal.run("PATH=$PATH:$PWD/.venv/bin")  # for nats-server
-        terminal.run(*secure.take(">secret"))
-        authority = trustme.CA()
         for node in NODES:
             write_original_data(directory / node)
-            terminal.run(f"cp secret {node}")
-            authority.cert_pem.write_to_path(directory / node / "ca.pem")
-            certificate = authority.issue_cert(node)
-            certificate.cert_chain_pems[0].write_to_path(directory / node / "node.pem")
-            certificate.private_key_pem.write_to_path(directory / node / "node.key")
+        self._config = with_tls(with_user(create_machines(terminal, directory)))
         self._configure("")
 
     def run(self, node: str, commands: str) -> None:
@@ -137,18 +134,10 @@ class Machines:
             self.wait_ready()
 
     def _configure(self, section: str) -> None:
-        config = self._config.replace("streaming {", f"streaming {{\n{section}")
-        for node in NODES:
-            (self.directory / node / "stan.conf").write_text(self._with_address(node, config))
+        write_configuration(self.directory, self._config.replace("streaming {", f"streaming {{\n{section}"))
 
     def _adapted(self, node: str, commands: str) -> str:
-        return self._with_address(node, commands).replace("node-1", node)
-
-    def _with_address(self, node: str, text: str) -> str:
-        return re.sub(r"0\.0\.0\.0|127\.0\.0\.1", self._address(node), text)
-
-    def _address(self, node: str) -> str:
-        return node.replace("node-", "127.0.0.")
+        return with_address(node, commands).replace("node-1", node)
 
     def _variable(self, node: str) -> str:
         return node.replace("-", "_")

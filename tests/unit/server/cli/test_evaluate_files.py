@@ -174,7 +174,6 @@ def test_files_with_byte_order_mark_and_crlf_are_read(tmp_path: Path, encoding: 
     "page",
     [
         "operate/configure.md",
-        "operate/cluster.md",
         "operate/partitioning.md",
         "operate/groups/README.md",
         "reference/configuration.md",
@@ -188,7 +187,7 @@ def test_configuration_examples_of_the_manual_cause_no_warnings(evaluated, page:
         words = (
             "" if "id: orders" in block else "-cid orders -st FILE -dir data"
         )  # the manual uses it with these options
-        found = evaluated(block, words, NODE_ID="node-1")
+        found = evaluated(block, words)
         assert (found.options.cluster_id, found.warnings) == ("orders", ())
 
 
