@@ -184,7 +184,9 @@ class PendingMessages:
         history = self.histories[seq]
         assert history.state is PendingState.DUE
         self.extended(history, now_ns)
-        if slot != history.slot or not history.passed_from:  # this counts as the holder's first copy
+        # A delivery after a pause also counts as the holder's first copy. Otherwise the NAKs of later messages during
+        # the outage would make it an attempt, even if it only waits in the buffer (B501).
+        if slot != history.slot or not history.passed_from or self.is_excused(history):
             history.passed_from = followed_by
         history.slot = slot
         history.followed_by = followed_by

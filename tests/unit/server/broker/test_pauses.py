@@ -131,6 +131,19 @@ def test_delivery_from_before_the_resume_is_not_an_attempt(leader, group, events
     assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B501", "B458")
+@KINDS
+def test_naks_during_the_pause_do_not_count_against_messages_that_wait_behind_a_slow_one(leader, group):
+    start_worker(leader, group, 4)
+    pause(leader, group)
+    for seq in range(1, 5):
+        request(leader, "nak", seq)
+    resume(leader, group)
+
+    leader.loop.move(12)  # the handler is still busy with the first message
+    assert given_up(leader) == [1]
+
+
 @pytest.mark.spec("B501")
 def test_nak_is_not_an_attempt_if_max_deliveries_is_set_during_the_pause():
     with leading(hb_interval_ns=NEVER_NS, allow_data_requests=True) as leader:
