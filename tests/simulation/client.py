@@ -323,10 +323,12 @@ class Subscription:
         """The sequences that were handled while there was no ack inbox."""
         self._payloads: dict[int, bytes] = {}
         """The received payloads by identity. Each message that a server sends is a separate object."""
+        self._note_order: Callable[[bytes], None] | None = None
         if recording.kind is Kind.GROUP and client.world.profile.single_active:
-            client.network.taps[self._inbox] = self._sent
+            self._note_order = self._sent
         elif recording.kind is Kind.DURABLE and recording.channel in JUDGED:
-            client.network.taps[self._inbox] = ResumeOrder(client.world, recording, self._inbox).sent
+            self._note_order = ResumeOrder(client.world, recording, self._inbox).sent
+        client.network.taps[self._inbox] = self._tap
 
     async def open(self) -> bool:
         """Subscribe, and return whether that succeeded."""
@@ -370,6 +372,12 @@ class Subscription:
         self._recording.add(Leaving(self._time.now_ns, self._inbox))
         self._client.forget(self._inbox)
         self._client.crash()
+
+    def _tap(self, payload: bytes) -> None:
+        """Check a delivery when a server sends it, whether or not it will arrive."""
+        self._client.world.pauses.check_delivery(self._recording)
+        if self._note_order is not None:
+            self._note_order(payload)
 
     def _sent(self, payload: bytes) -> None:
         world, message = self._client.world, pb.MsgProto.FromString(payload)

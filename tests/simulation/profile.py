@@ -136,6 +136,8 @@ class Profile:
     """The average lifetime of a subscription."""
     ack_wait_s: int = 2
     command_interval_s: float = 1.0
+    has_pauses: bool = False
+    """Whether an operator pauses and resumes services."""
     request_share: float = 0.0
     """The share of deliveries that a subscriber answers with `in_progress`, `nak` or `term`."""
     transit_bytes: int = 0

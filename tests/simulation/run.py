@@ -9,6 +9,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 
 from tests.support import pinned_budget
 
@@ -16,6 +17,7 @@ from . import (  # noqa: F401  they register defects
     copy_defects,
     distance_scenarios,
     handover_scenarios,
+    pause_scenarios,
     read_scenarios,
     restart_scenarios,
     revert_scenarios,
@@ -45,12 +47,14 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--rot", action="store_true", help="run the seeds in which bits flip in the stores")
     parser.add_argument("--steady", action="store_true", help="run the seeds in which the load never pauses")
     parser.add_argument("--copies", action="store_true", help="make nodes copy messages from the leader more often")
+    parser.add_argument("--pauses", action="store_true", help="add an operator who pauses and resumes services")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     options = parser.parse_args(arguments)
     seeds = range(*map(int, options.seeds.split(":")))
     node_counts = tuple(int(one) for one in options.nodes.split(",") if one)
     chosen = "".join(f" --{name} {value}" for name in ("nodes", "weather", "defect") if (value := vars(options)[name]))
-    chosen += "".join(f" --{name}" for name in ("bridge", "reverts", "rot", "steady", "copies") if vars(options)[name])
+    flags = ("bridge", "reverts", "rot", "steady", "copies", "pauses")
+    chosen += "".join(f" --{name}" for name in flags if vars(options)[name])
     command = f"TEST_MEMORY_LIMIT={pinned_budget.LIMIT} {parser.prog}" if pinned_budget.LIMIT else parser.prog
     kind, profile_of = (bridge.Seed, bridge.draw) if options.bridge else (Simulation, draw)
     if options.reverts:
@@ -65,6 +69,8 @@ def main(arguments: Sequence[str]) -> int:
         profile = profile_of(seed, node_counts, options.weather)
         if options.copies:
             profile = with_many_copies(profile_of(seed, node_counts, "rough"), seed)
+        if options.pauses:
+            profile = replace(profile, has_pauses=True)
         with planted(options.defect):
             simulation, violation = run_seed(seed, profile, is_traced=options.trace, kind=kind)
         counts += simulation.counts

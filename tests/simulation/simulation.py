@@ -40,6 +40,7 @@ from .host import EPOCH_NS, Process, simulated
 from .jobs import Jobs
 from .network import Connection, Network
 from .ordering import Ordering, Sent, recorded_trials
+from .pauses import Pauses
 from .profile import JUDGED, LISTS, Profile
 from .retention import MESSAGE_OVERHEAD, Retention
 from .stores import DirectReads, Pace
@@ -91,6 +92,7 @@ class Simulation:
         self.users = Users(self)
         self.jobs = Jobs(self)
         self.retention = Retention(self)
+        self.pauses = Pauses(self, Random(f"pauses {seed}"))
         self.sent: dict[tuple[str, str], list[Sent]] = defaultdict(list)
         """The deliveries to each queue group with `single_active`, by its channel and name."""
         self.trials: set[tuple[str, int]] = set()
@@ -415,10 +417,16 @@ class Simulation:
         self.counts["dead letters"] = len(self._read("dead.jobs"))
 
     def _deliverable_ranges(self) -> list[tuple[int, range]]:
-        """Return the samples of `limited`, except while `single_active` lets a new leader hold messages back (B481)."""
+        """Return the samples of `limited`, except while messages may be held back.
+
+        A new leader may do that with `single_active` (B481), and any leader once a pause has been requested.
+        """
         holds = [(one, one + self.profile.ack_wait_s * 10**9) for one in self.leader_changes]
         free = Calm.except_for(holds if self.profile.single_active else (), before_ns=SLACK_NS, after_ns=0)
-        return [(at_ns, stored) for at_ns, stored in self._stored_ranges if free.covers(at_ns, at_ns)]
+        end_ns = self.pauses.first_requested_ns.get("limited", 2**63)
+        return [
+            (at_ns, stored) for at_ns, stored in self._stored_ranges if at_ns < end_ns and free.covers(at_ns, at_ns)
+        ]
 
     def _is_unpaced(self) -> bool:
         """Whether every subscriber must get its whole window at once, because none can have been paced (B465)."""

@@ -94,6 +94,19 @@ def test_services_lose_no_job_when_they_return_as_other_clients() -> None:
     assert returns
 
 
+@pytest.mark.spec("B500")
+@pytest.mark.slow
+def test_paused_services_get_nothing_until_the_resume() -> None:
+    """The channels also move between cluster groups."""
+    for node_counts in ((3,), (1, 1)):
+        pauses = 0
+        for seed in range(sized(routine=1, full=4)):
+            simulation, violation = run_seed(seed, replace(draw(seed, node_counts), has_pauses=True))
+            assert violation is None, (seed, node_counts)
+            pauses += simulation.counts["service pauses"]
+        assert pauses, node_counts
+
+
 @pytest.mark.spec("B467", "F2")
 @pytest.mark.slow
 def test_planned_leader_changes_fail_no_request() -> None:

@@ -74,6 +74,8 @@ class Users:
             run(self._purge(Link(world, "janitor"), "limited", 2 * self._profile.command_interval_s))
         for number in range(random.randint(1, 2) * (len(world.groups) > 1 and self._profile.weather != "planned")):
             run(self._move(Link(world, f"mover{number}")))
+        if self._profile.has_pauses:
+            run(world.pauses.operate(Link(world, "on-call")))
 
     def _begin_queue(self, channel: str) -> None:
         """Start the further services, the dead viewer and the operators of a work queue. Some start late."""
@@ -267,7 +269,7 @@ class Users:
             return
         while await self._pause(profile.command_interval_s):
             channel = random.choice(channels)
-            donor, recipient = world.groups if self._is_served(channel, world.groups[0]) else world.groups[::-1]
+            donor, recipient = world.groups if self.is_served(channel, world.groups[0]) else world.groups[::-1]
             if profile.lag_max_s and random.random() < 0.3:
                 donor.faults.slow_routes()
             self._rush.set()
@@ -276,14 +278,14 @@ class Users:
             if sequel == "cancel":
                 await self._pause(random.choice((0.01, 0.2)))
             end = world.time.now + 3.0
-            while sequel == "reverse" and not self._is_served(channel, recipient) and world.time.now < end:
+            while sequel == "reverse" and not self.is_served(channel, recipient) and world.time.now < end:
                 await asyncio.sleep(0.02)
             if sequel != "none" and not self.is_over:
                 self._rush.set()
                 await link.command("change.channels.move", channel=channel, to=donor.name)
 
     @staticmethod
-    def _is_served(channel: str, group: Group) -> bool:
+    def is_served(channel: str, group: Group) -> bool:
         leader = group.leader()
         if leader is None:
             return False
