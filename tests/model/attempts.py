@@ -5,6 +5,7 @@
   the subscriber has acknowledged a later one. Messages that wait for a retry are ignored.
 - An ack, NAK or in-progress request restarts the ack wait of the deliveries behind it.
 - Outages and server restarts do not count. An undetected network failure can cost one attempt.
+- A delivery before the end of a pause does not count, unless it had failed before the pause began (B501).
 - A message whose subscriber is lost twice is redelivered alone. Only then does a crash count.
 - A queue member's clean close counts only if it joined under this leader, and after the last one that counted (B455).
 
@@ -119,6 +120,8 @@ class Tally:
     """The time of the last clean close in `possible`. Counting each as early as allowed gives the highest total."""
     is_orphan: bool = False
     """The message may be pending without a delivery, because its subscriber or the server has been replaced."""
+    is_excused: bool = False
+    """Its service has been paused since the latest delivery."""
 
 
 class Attempts:
@@ -151,7 +154,8 @@ class Attempts:
                 if one.is_void:
                     continue
                 second_ns = max(second_ns, min(now_ns, one.earliest_ns))
-                if now_ns >= one.earliest_ns and listener.client_id not in self._down_since:
+                is_excused = self._tallies[listener.place][seq].is_excused
+                if now_ns >= one.earliest_ns and listener.client_id not in self._down_since and not is_excused:
                     was_oldest = one.second_ns <= now_ns - one.wait_ns + 2 * SLACK_NS
                     one.may_count |= was_oldest or seq in listener.maybe_passed
 
@@ -234,6 +238,23 @@ class Attempts:
             for tally in tallies.values():
                 tally.certain_ns = [at_ns for at_ns in tally.certain_ns if at_ns < certain_ns]
 
+    # ---- the operator
+
+    def excuse(self, place: Place) -> None:
+        """Record a pause. No delivery so far can become an attempt, unless it may be one already (B501)."""
+        for tally in self._tallies[place].values():
+            tally.is_excused = True
+        for listener in (one for one in self._listeners.values() if one.place == place):
+            # As after an outage, the ack of a later message need not count against the ones that were pending.
+            listener.recent.clear()
+            listener.passed.clear()
+            for one in listener.held.values():
+                one.is_clear = False
+                one.is_alone &= one.is_interrupted  # the pause ends a trial that has not failed
+
+    def raise_limit(self, max_deliveries: int) -> None:
+        self._limit = max_deliveries
+
     # ---- deliveries
 
     def sent(self, inbox: str, seq: int, condition: Condition, backoff_ns: int = 0) -> None:
@@ -251,6 +272,9 @@ class Attempts:
                 last.listener.release(seq)
         if self.is_exhausted(listener.place, seq):
             raise DisagreementError(f"B276 {inbox} got {seq} at {now_ns}, after the attempts at {tally.certain_ns}")
+        if tally.is_excused:  # the NAKs of an outage do not show how far the subscriber is with the new deliveries
+            listener.maybe_passed.discard(seq)
+        tally.is_excused = False
         held = (one for other in self._of(listener.client_id) for one in other.held.values())
         others = [one for one in held if one.is_in_flight(now_ns)]
         for one in others:
@@ -329,7 +353,8 @@ class Attempts:
         if one is not None and one.is_clear and not one.was_rejected:
             tally.certain_ns.append(self._now_ns)
         one = one or self._open(listener, seq)
-        tally.possible += self._limit if is_final else not one.was_rejected
+        may_count = not tally.is_excused or one.may_count or one.is_alone
+        tally.possible += self._limit if is_final else may_count and not one.was_rejected
         one.is_rejected = one.was_rejected = True
 
     def given_up(self, place: Place, seq: int) -> None:

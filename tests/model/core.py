@@ -3,6 +3,7 @@
 As in a restart, the store can be replaced by one rebuilt from the journal, with any portion of it already on disk.
 """
 
+import json
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -23,6 +24,8 @@ from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
 from store.opening import open_store
 from store.store import Callbacks, Store
+from tests.model.attempts import Place
+from tests.model.pauses import service_name
 from tests.model.rules import Condition
 from tests.support.leader.harness import CLUSTER_ID, Client, Frame, Leader, LogEntry, parse_frames
 from tests.support.stores.store_digest import digest
@@ -73,7 +76,7 @@ class Core:
         monkeypatch.setattr(dispatcher_module, "SEND_AHEAD_MAX", SEND_AHEAD)
         monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", TURN_BYTES)
         monkeypatch.setattr(context_module, "FLUSH_BYTES", 2 * TURN_BYTES)
-        self.leader = Leader(limits=limits, **options)
+        self.leader = Leader(limits=limits, allow_data_requests=True, **options)
         self.directory = directory
         self.lives = 0
         self.is_up = True
@@ -128,6 +131,18 @@ class Core:
         if is_writable:
             self.leader.leadership.on_writable()
             self.leader.loop.run()
+
+    def set_paused(self, place: Place, *, is_paused: bool) -> None:
+        """Send an operator's request to pause or resume a service. The reply goes to `r.pause`."""
+        request = json.dumps({"channel": place[0], "service": service_name(place), "paused": is_paused})
+        self.feed(self.leader.message(f"_STAN.data.{CLUSTER_ID}.change.durables.pause", request.encode(), "r.pause"))
+
+    def reload(self, **changes: int) -> None:
+        """Change global limits, for this leader and the later ones."""
+        limits = self.leader.options.limits.model_copy(update=changes)
+        self.leader.options = self.leader.options.model_copy(update={"limits": limits})
+        self.leader.leadership.adopt_limits(limits)
+        self.leader.loop.run()
 
     def hold(self) -> None:
         """Block commits from now on."""

@@ -117,6 +117,11 @@ class Group:
             self.moved[seq] = now_ns
         member.pending = {}
 
+    def resumed(self, now_ns: int) -> None:
+        """Record the end of an operator's pause, which begins a first pass as soon as messages can be sent."""
+        self.began_ns = now_ns
+        self.is_resuming = True
+
     def observe(self, clients: dict[str, Client], now_ns: int) -> None:
         """Record the time if all queue members may be absent, which pauses deliveries."""
         if all(one.may_be_absent(clients[one.client_id], now_ns) for one in self.members):

@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import invariant, run_state_machine_as_test
 
 from tests.model.machine import DeliveryMachine
+from tests.model.pause_machine import PauseMachine
 
 EXAMPLES_PER_ROUND = 200
 
@@ -28,6 +29,7 @@ def main() -> int:
     parser.add_argument("--steps", type=int, default=0, help="stop after at least so many in total, whatever the time")
     parser.add_argument("--example-steps", type=int, default=60, help="most steps of an example")
     parser.add_argument("--no-shrink", action="store_true", help="report the first failure as it was found")
+    parser.add_argument("--pauses", action="store_true", help="add an operator who pauses and resumes services")
     arguments = parser.parse_args()
     logging.disable(logging.CRITICAL)
     phases = (Phase.generate,) if arguments.no_shrink else (Phase.generate, Phase.shrink)
@@ -44,7 +46,7 @@ def main() -> int:
     number, rounds = arguments.seed, 0
     done = 0
 
-    class Counted(DeliveryMachine):
+    class Counted(PauseMachine if arguments.pauses else DeliveryMachine):
         @invariant()
         def count(self) -> None:
             nonlocal done
@@ -61,6 +63,7 @@ def main() -> int:
             again = (
                 f"--seed {number} --rounds 1 --examples {arguments.examples} --example-steps {arguments.example_steps}"
             )
+            again += " --pauses" * arguments.pauses
             print(f"\nfailed; again with: python -m tests.model.long {again}", flush=True)
             return 1
         rounds += 1

@@ -458,14 +458,19 @@ class DeliveryMachine(Comparison, RuleBasedStateMachine):
         places = map(self.model.place, self.model.online())
         return [one for one in places if max(one.next_seq, one.channel.first) <= one.channel.last]
 
-    def _drain(self) -> None:
-        """Heal all faults and ack everything, and check that every stored message is then delivered (R10)."""
+    def _heal_server(self) -> None:
+        """End everything on the server's side that prevents deliveries."""
         model = self.model
         if self.is_held:
             self.toggle_hold()
         for is_lost, is_good in ((False, model.has_room), (True, model.is_connected)):
             if not is_good:
                 self.toggle_connection(is_lost)
+
+    def _drain(self) -> None:
+        """Heal all faults and ack everything, and check that every stored message is then delivered (R10)."""
+        model = self.model
+        self._heal_server()
         self.heal_clients(600)
         for _ in range(2 * sum(channel.last for channel in model.channels.values()) + 1):
             if todo := [one for one in model.online() if one.pending]:

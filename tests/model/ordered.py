@@ -41,7 +41,7 @@ class OrderedGroup(Group):
     inherited_until_ns: int = 0
     """When that wait ends at the latest, which is one ack wait after the restart."""
     opened_ns: int = 0
-    """See `Model.opened_ns`."""
+    """See `Model._sendable_since`."""
     progress_ns: int = 0
     """When a message was last sent or acknowledged, or the server last had no reason to send one."""
 
@@ -88,6 +88,10 @@ class OrderedGroup(Group):
 
     def reconnected(self, now_ns: int, timeout_ns: int) -> None:
         self.grace_ns, self.progress_ns = now_ns + timeout_ns, now_ns
+
+    def resumed(self, now_ns: int) -> None:
+        super().resumed(now_ns)
+        self.opened_ns = now_ns
 
     def observe(self, clients: dict[str, Client], now_ns: int) -> None:
         """Add to the candidates every member that may have become active by now."""

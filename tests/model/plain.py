@@ -31,7 +31,7 @@ def saw_again(
     elif not subscription.disturbed_ns:
         if now_ns < pending.low - SLACK_NS:
             raise DisagreementError(f"B422 {shown}: due from {pending.low - now_ns} ns on")
-        if client.is_failing(now_ns):
+        if client.is_failing(now_ns) and not pending.is_overdue_after_pause:
             raise DisagreementError(f"B268 {shown}: the client is failing")
         if not is_judged:  # otherwise all that waited for one probe are due together (B453)
             subscription.check_round(pending, seq, now_ns, shown)

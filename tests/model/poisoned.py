@@ -18,6 +18,7 @@ from server.config.models.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from tests.model.attempts import Attempts, Listener, Place
 from tests.model.core import POISON, Core, Event
+from tests.model.pauses import Pauses
 from tests.model.retention import REMOVAL_NS
 from tests.model.rules import PROGRESS_NS, Condition, DisagreementError
 from tests.support.clocks.moved_loop import NS
@@ -104,6 +105,9 @@ class Run:
         limits = StoreLimits(max_deliveries=scenario.max_deliveries, dead_letters="dead", channels=channels)
         self.core = Core(limits, None, patches)
         self.attempts = Attempts(scenario.max_deliveries)
+        self.pauses = Pauses()
+        self.disruptions = len(scenario.restarts)
+        """The number of events on the server that can each excuse a delivery."""
         self.workers = {f"w{index}": Worker(f"w{index}", ticks) for index, ticks in enumerate(scenario.down_ticks)}
         self.acked: set[tuple[Place, int]] = set()
         self.letters: Counter[tuple[Place, int]] = Counter()
@@ -134,9 +138,9 @@ class Run:
             raise DisagreementError(f"B455 never finished: {sorted(everything - self.acked - self.letters.keys())}")
         if self.letters != Counter(poison | healthy):
             raise DisagreementError(f"B277 the dead letters are {self.letters}, the poison is {sorted(poison)}")
-        most = scenario.max_deliveries + 2 + len(scenario.restarts)
+        most = scenario.max_deliveries + 2 + self.disruptions
         if scenario.effect == "close" and scenario.group:  # each other worker is excused once, and all after a restart
-            most += (len(self.workers) - 1) * scenario.max_deliveries + len(self.workers) * len(scenario.restarts)
+            most += (len(self.workers) - 1) * scenario.max_deliveries + len(self.workers) * self.disruptions
         if max(self.crashes.values(), default=0) > most:
             raise DisagreementError(f"B455 too many crashes: {self.crashes}")
         self.core.move(REMOVAL_NS / NS)
@@ -237,13 +241,16 @@ class Run:
                 self._check_finished(event.subject, event.seq, "B470 removed")
             elif event.kind == "frame" and event.subject.startswith("in."):
                 message = pb.MsgProto.FromString(event.payload)
+                worker = self.workers[event.subject.split(".")[1]]
+                shown = f"{event.subject} got {message.sequence}"
+                self.pauses.check_delivery(self._place(worker, message.subject), shown)
                 if self.scenario.single_active and self.scenario.group:
                     self.attempts.replaced(event.subject)
                 self.attempts.sent(event.subject, message.sequence, event.condition)
                 if self.scenario.single_active and self.scenario.group and self.scenario.max_in_flight == 1:
                     self._check_finished(message.subject, message.sequence, f"B484 sent to {event.subject}")
                 if event.condition.is_receiving:
-                    self.workers[event.subject.split(".")[1]].handlers[event.subject].buffer.append(message)
+                    worker.handlers[event.subject].buffer.append(message)
             elif event.kind == "frame":
                 self.answers[event.subject] = event.payload
         self.attempts.advance(self.core.wall_ns())
@@ -258,6 +265,7 @@ class Run:
         for seq in range(self.letters.total() + 1, event.seq + 1):
             letter, _ = self.core.dead_letter("dead", seq)
             place = (letter.channel, letter.durable, letter.group)
+            self.pauses.check_dead_letter(place, letter.sequence)
             self.attempts.given_up(place, letter.sequence)
             self.letters[place, letter.sequence] += 1
 

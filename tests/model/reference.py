@@ -14,9 +14,10 @@ from dataclasses import dataclass, field
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from tests.model import durables, plain
-from tests.model.attempts import Attempts, Listener
+from tests.model.attempts import Attempts, Listener, Place
 from tests.model.groups import Group
 from tests.model.ordered import OrderedGroup
+from tests.model.pauses import Pauses
 from tests.model.rules import (
     PROGRESS_NS,
     SLACK_NS,
@@ -52,6 +53,7 @@ class Model:
     """The time since which commits have been blocked."""
     released_ns: int = 0
     """When commits were last unblocked."""
+    pauses: Pauses = field(default_factory=Pauses)
     attempts: Attempts = field(init=False)
 
     def __post_init__(self) -> None:
@@ -348,6 +350,7 @@ class Model:
         if data != channel.datas[seq]:
             raise DisagreementError(f"B276 {letter}: published was {channel.datas[seq]!r}")
         key = (letter.channel, letter.durable, letter.group)
+        self.pauses.check_dead_letter(key, seq)
         self.attempts.given_up(key, seq)
         groups = [one for one in self.groups.values() if letter.group and one.key == key]
         singles = [one for one in self.subscriptions if (one.channel.name, one.durable, one.group_name) == key]
@@ -369,6 +372,41 @@ class Model:
             raise DisagreementError(f"B276 {letter} at {self.now_ns}: it is not pending: {places}")
         return None
 
+    # ---- pauses (see also `pauses`)
+
+    def pause(self, key: Place) -> None:
+        self.pauses.paused.add(key)
+        self.attempts.excuse(key)
+
+    def resume(self, key: Place) -> None:
+        """End a pause. The messages that became due during it are due now, and the inactivity timer starts (B503)."""
+        self._note_unreachable()
+        self.pauses.resume(key, self.now_ns)
+        channel = self.channels[key[0]]
+        channel.active_ns = self.now_ns
+        for place in (one for one in self.consumers(channel) if one.key == key):
+            self.disturb(place)
+            for pending in place.pending.values():
+                pending.high = max(pending.high, self.now_ns)
+                pending.is_overdue_after_pause = pending.low - SLACK_NS <= self.now_ns or not self.is_open
+            if isinstance(place, Group):
+                place.resumed(self.now_ns)
+
+    def _sendable_since(self, place: Subscription | Group) -> int:
+        """Return when the connection's state last changed, or the service was resumed, whichever is later."""
+        return max(self.opened_ns, self.pauses.resumed_ns.get(place.key, 0))
+
+    def _overdue(self, place: Subscription | Group) -> list[int]:
+        """Return the messages that are certainly due for a redelivery which nothing can delay."""
+        members = place.members if isinstance(place, Group) else [place]
+        if not all(self.clients[one.client_id].is_responsive(self.now_ns) for one in members):
+            return []
+        return [
+            seq
+            for seq, one in place.pending.items()
+            if one.high <= self.now_ns and not one.may_be_last and place.channel.must_redeliver(seq, self.now_ns)
+        ]
+
     # ---- what the server sent
 
     def saw(self, inbox: str, message: MsgProto, condition: Condition, *, has_reply: bool) -> None:
@@ -382,6 +420,7 @@ class Model:
         channel = subscription.channel
         if not self.is_open:
             raise DisagreementError(f"B236 {shown}: the connection takes nothing")
+        self.pauses.check_delivery(subscription.key, shown)
         if not channel.first_on_its_way(self.now_ns) <= seq <= channel.last:
             raise DisagreementError(f"B235 {shown}: stored is {channel.first}..{channel.last}")
         if (message.data, message.timestamp) != (channel.datas[seq], channel.timestamps[seq]):
@@ -411,6 +450,8 @@ class Model:
         pending = place.pending.get(seq)
         if pending is None:
             self._check_first_count(place, seq, count, shown)
+            if self.pauses.resumed_ns.get(place.key) == now_ns and (overdue := self._overdue(place)):
+                raise DisagreementError(f"B500 {shown}: after the pause, it must first get {overdue}")
             if isinstance(place, Group):
                 place.saw_new(one, seq, self.clients, now_ns, shown)
             else:
@@ -418,7 +459,7 @@ class Model:
             one.pending[seq].count = count
             return
         if isinstance(place, Group):
-            place.saw_again(one, seq, self.clients, now_ns, self.opened_ns, shown)
+            place.saw_again(one, seq, self.clients, now_ns, self._sendable_since(place), shown)
         else:
             if not (one.disturbed_ns or seq in one.first_pass):
                 self._pass_deadlines(one, seq)
@@ -467,6 +508,7 @@ class Model:
         if self.held_since_ns is None:
             for channel in self.channels.values():
                 is_used = any(one.channel is channel for one in self.online())
+                is_used |= self.pauses.has_any(channel.name)  # B503
                 channel.settle(self.rules, self.now_ns, self.released_ns, is_used=is_used)
         self._note_unreachable()
         if self.is_open:
@@ -474,15 +516,19 @@ class Model:
                 if subscription.group_name:
                     continue
                 subscription.check_probed(self.clients[subscription.client_id], self.now_ns, self.opened_ns)
+                if subscription.key in self.pauses.paused:
+                    continue
                 if subscription.disturbed_ns:
                     self._settle_disturbed(subscription)
                 elif not subscription.may_be_absent(self.clients[subscription.client_id], self.now_ns):
                     self._settle_subscription(subscription)
             for group in self.groups.values():
                 group.committed_ns = self._committed_ns
+                if group.key in self.pauses.paused:
+                    continue
                 if not group.disturbed_ns:
                     is_held = self.held_since_ns is not None
-                    group.settle(self.clients, self.now_ns, opened_ns=self.opened_ns, is_held=is_held)
+                    group.settle(self.clients, self.now_ns, opened_ns=self._sendable_since(group), is_held=is_held)
                 elif group.members:
                     self._settle_disturbed(group)
 
@@ -492,7 +538,7 @@ class Model:
             place.disturbed_ns = 0
             return
         delayed_ns = max((one.high for one in place.pending.values() if one.promises != {0}), default=0)
-        since_ns = max(place.disturbed_ns, self.opened_ns, self._committed_ns, delayed_ns)
+        since_ns = max(place.disturbed_ns, self._sendable_since(place), self._committed_ns, delayed_ns)
         if self.now_ns - since_ns > max(one.ack_wait_ns for one in self.online()) + STALL_NS:
             raise DisagreementError(f"B455 at {self.now_ns}: no progress since {since_ns}: {place}")
 
@@ -513,7 +559,8 @@ class Model:
             raise DisagreementError(f"B230 B232 at {self.now_ns}: {expected} not sent: {subscription}")
 
     def _pass_deadlines(self, subscription: Subscription, seq: int) -> None:
-        able_ns = max(self.opened_ns, self.clients[subscription.client_id].reachable_since(self.now_ns))
+        reachable_ns = self.clients[subscription.client_id].reachable_since(self.now_ns)
+        able_ns = max(self._sendable_since(subscription), reachable_ns)
         plain.pass_deadlines(subscription, seq, self.now_ns, able_ns=able_ns, committed_ns=self._committed_ns)
 
     # ---- the connection
@@ -537,7 +584,7 @@ class Model:
         for client in self.clients.values() if is_reconnect else ():
             client.reconnected(self.now_ns)
         for group in (one for one in self.groups.values() if isinstance(one, OrderedGroup)):
-            group.opened_ns = self.opened_ns
+            group.opened_ns = self._sendable_since(group)
             if is_reconnect:
                 group.reconnected(self.now_ns, self.rules.heartbeat_timeout_ns)
 

@@ -27,7 +27,10 @@ def is_predictable(model: Model, one: Subscription, action: str, seqs: list[int]
 
 
 def apply(model: Model, one: Subscription, action: str, seqs: list[int], delay_ns: int) -> bool:
-    """Apply a request to the messages that the subscriber holds, and return whether it holds all of them."""
+    """Apply a request to the messages that the subscriber holds, and return whether the request succeeds."""
+    if action == "term" and one.key in model.pauses.paused:  # it would make a dead letter (B502)
+        return False
+
     now_ns, attempts = model.now_ns, model.attempts
     held = [seq for seq in seqs if seq in one.pending]
     if held:

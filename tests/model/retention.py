@@ -74,6 +74,8 @@ def deleted(model: Model, name: str) -> None:
         raise DisagreementError(f"B336 {name} deleted after {inactive_ns} ns")
     if any(one.channel.name == name for one in model.online()):
         raise DisagreementError(f"B337 {name} deleted, it has an online subscription")
+    if model.pauses.has_any(name):
+        raise DisagreementError(f"B503 {name} deleted, it has a paused service")
     model.subscriptions = [one for one in model.subscriptions if one.channel.name != name]
     model.groups = {key: one for key, one in model.groups.items() if one.channel.name != name}
     del model.channels[name]

@@ -300,6 +300,8 @@ class Pending:
     """Whether the message has been rejected or has had an ack wait expire (B275). None if that is uncertain."""
     is_handed_over: bool = False
     """Whether the message is due after a resume, restart, departure or bounce, rather than after a failure."""
+    is_overdue_after_pause: bool = False
+    """Whether a resume may send it even to a failing client, because it must precede new messages (B242, B500)."""
     promises: frozenset[int] = frozenset({0})
     """The values that its replicated due time may have (B464). 0 stands for none."""
     former: frozenset[int] = frozenset()
@@ -373,6 +375,7 @@ class Pending:
         self.promise(*promises, logged_from_ns=now_ns)
         self.sent_ns = now_ns
         self.is_old = self.is_handed_over = self.is_rejected = self.is_postponed = False
+        self.is_overdue_after_pause = False
 
 
 def latest_expiry(restarted_ns: int, ack_wait_ns: int) -> int:
@@ -479,11 +482,12 @@ class Subscription:
         return sum(seq >= self.channel.first for seq in self.pending)
 
     def certainly_held(self, now_ns: int) -> int:
-        """Return `pending_stored` without the messages that are being inherited.
+        """Return `pending_stored` without the messages that have expired (B328) or are being inherited.
 
-        They count only once the departure of the other queue member is in the log (B312).
+        The latter count only once the departure of the other queue member is in the log (B312).
         """
-        return sum(seq >= self.channel.first and one.inherited_ns != now_ns for seq, one in self.pending.items())
+        own = (seq for seq, one in self.pending.items() if one.inherited_ns != now_ns)
+        return sum(self.channel.must_redeliver(seq, now_ns) for seq in own)
 
     def waiting_first(self) -> list[int]:
         return [seq for seq in self.first_pass if seq >= self.channel.first]
