@@ -56,7 +56,8 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "reverts": lambda n: KINDS["simulation"](n) + " --reverts",
     "steady": lambda n: KINDS["simulation"](n) + " --steady",
     "rot": lambda n: KINDS["simulation"](n) + " --rot",
-    "model": lambda n: f"python -m tests.model.long --seed {n} --rounds 1",
+    "pauses": lambda n: KINDS["simulation"](n) + " --pauses",
+    "model": lambda n: f"python -m tests.model.long --seed {n} --rounds 1" + " --pauses" * (n % 2),
     "fuzz": lambda n: f"python -m tests.fuzz.long --seed {n} --rounds 1",
     "properties": lambda n: f"python -m pytest -q --hypothesis-profile seeded --hypothesis-seed {n} {PROPERTIES}",
     "mutation": lambda n: f"python tools/checks/mutants.py --seed {n}",
@@ -86,7 +87,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "upgrade": lambda _: CAMPAIGNS["upgrade"],
     "volume": lambda _: CAMPAIGNS["volume"],
 }
-"""The command for a round's seed. The first nine kinds need nothing but Python."""
+"""The command for a round's seed. The first ten kinds need nothing but Python."""
 
 ON_REQUEST: Final = (
     "docker",
