@@ -115,7 +115,11 @@ class DeadLettering:
         if DeadLetter.decode(stored.reply) is not None:  # already a dead letter: moving it again could loop
             return False
 
-        deliveries = self._pending.histories[seq].attempts if limits.max_deliveries else self._window.counts[seq] + 1
+        if limits.max_deliveries:
+            # A terminated message has no attempt if a pause has excused its delivery, but a dead letter needs a count.
+            deliveries = max(self._pending.histories[seq].attempts, 1)
+        else:
+            deliveries = self._window.counts[seq] + 1
         consumer = ConsumerNames.of(name, self._dispatcher.record)
         letter = DeadLetter(name, seq, consumer.durable, consumer.queue_group, deliveries, stored.reply)
         if not target:

@@ -156,6 +156,16 @@ def test_nak_is_not_an_attempt_if_max_deliveries_is_set_during_the_pause():
         assert (sequences(leader), given_up(leader)) == ([1], [])
 
 
+@pytest.mark.spec("B463", "B501")
+@KINDS
+def test_term_of_a_delivery_from_before_the_resume_makes_a_valid_dead_letter(leader, group):
+    start_worker(leader, group)
+    pause(leader, group)
+    resume(leader, group)
+    request(leader, "term")
+    assert given_up(leader) == [1]
+
+
 @pytest.mark.spec("B502")
 def test_term_is_refused_during_the_pause(leader):
     start_worker(leader, "")
