@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from server.broker import pauses
-from server.broker.retention.holds import full_name
+from server.broker.service_names import full_name
 from server.errors import Cause, RequestError
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.extensions.refusals import refusal_of

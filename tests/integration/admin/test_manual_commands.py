@@ -421,6 +421,7 @@ def test_data_commands(terminal: Terminal) -> None:
 
     run_alone(terminal, "replay.md", "durables reset", "…reset: … resumes at message 1…")
     run_alone(terminal, "admin.md", "durables reset", "…reset: … resumes at message 4711…")
+    run_alone(terminal, "admin.md", "durables pause", "…paused: …", "…resumed: …")
     run_alone(terminal, "admin.md", "durables rm")
     run_alone(terminal, "repair.md", "channels purge")
     publish(terminal, "orders", 5)
