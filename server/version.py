@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-VERSION: Final = "0.17.0"
+VERSION: Final = "0.18.0"
 """The server's version. It repeats pyproject.toml, because a checkout has no installed metadata to read it from."""
 
 COMMIT_VARIABLE: Final = "NATS_STREAMING_SERVER_COMMIT"

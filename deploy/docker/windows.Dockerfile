@@ -5,7 +5,7 @@
 ARG BASE_IMAGE=docker.io/library/python:3.15-windowsservercore-ltsc2022
 FROM ${BASE_IMAGE}
 LABEL org.opencontainers.image.title="nats-streaming-server" `
-      org.opencontainers.image.version="0.17.0" `
+      org.opencontainers.image.version="0.18.0" `
       org.opencontainers.image.licenses="Apache-2.0"
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 # The base image selects Windows PowerShell, which has no &&.

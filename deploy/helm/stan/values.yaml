@@ -7,7 +7,7 @@
 image:
   # The minimal image works too. Include the registry here, because global.imageRegistry has no effect.
   repository: nats-streaming-server
-  tag: "0.17.0"
+  tag: "0.18.0"
   # A digest, sha256:..., takes precedence over the tag.
   digest: ""
   pullPolicy: IfNotPresent

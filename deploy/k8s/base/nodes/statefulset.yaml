@@ -42,7 +42,7 @@ spec:
                   app.kubernetes.io/name: stan
       containers:
         - name: stan
-          image: nats-streaming-server:0.17.0
+          image: nats-streaming-server:0.18.0
           imagePullPolicy: IfNotPresent
           args: ["-c", "/etc/stan-config/stan.conf"]
           env:

@@ -42,7 +42,7 @@ spec:
             - {name: backups, persistentVolumeClaim: {claimName: stan-backups}}
           containers:
             - name: stan-admin
-              image: nats-streaming-server:0.17.0
+              image: nats-streaming-server:0.18.0
               resources:
                 requests: {cpu: 50m, memory: 96Mi}
               securityContext:

@@ -12,4 +12,4 @@ configMapGenerator:
 images:
   - name: nats-streaming-server
     newName: nats-streaming-server
-    newTag: "0.17.0"
+    newTag: "0.18.0"

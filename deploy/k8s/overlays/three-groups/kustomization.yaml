@@ -10,4 +10,4 @@ resources:
 images:
   - name: nats-streaming-server
     newName: nats-streaming-server
-    newTag: "0.17.0"
+    newTag: "0.18.0"

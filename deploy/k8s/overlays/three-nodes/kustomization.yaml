@@ -15,4 +15,4 @@ replicas:
 images:
   - name: nats-streaming-server
     newName: nats-streaming-server
-    newTag: "0.17.0"
+    newTag: "0.18.0"
