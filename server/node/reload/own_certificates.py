@@ -1,6 +1,7 @@
 """Finds the listeners' own certificates, and those that peers reject because of their dates or usage (O1102)."""
 
 from collections.abc import Mapping
+from typing import Final
 
 from server import clock
 from server.config.models.model import Options
@@ -9,6 +10,12 @@ from server.errors import ConfigError
 from server.nats.pem_files import PemFile, named_files, read_all
 lazy from server.monitoring.certificates import why_invalid
 lazy from server.nats.validity import Validity
+
+CLOCK_SKEW_S: Final = 300
+"""How long before its validity begins a reload accepts a certificate, because its issuer's clock may be ahead.
+
+A renewal hook reloads only once, so after a refusal the old certificate would stay in use until it has expired.
+"""
 
 
 def chain_paths(options: Options) -> list[str]:
@@ -30,7 +37,7 @@ def check_replacements(old: Options, loaded: Mapping[str, PemFile], new: Options
 
     A listener whose `loaded` certificate is invalid too has nothing to lose, and must not prevent revoking a user.
     """
-    invalid = _invalid_dates(new, read_all(chain_paths(new)))
+    invalid = _invalid_dates(new, read_all(chain_paths(new)), skew_s=CLOCK_SKEW_S)
     already_invalid = _invalid_dates(old, loaded)
     exempt = {section for section, path in _chains(old) if path in already_invalid}
     for section, path in _chains(new):
@@ -67,11 +74,18 @@ def describe_dates(options: Options, files: Mapping[str, PemFile]) -> list[str]:
     return [f"The certificate in {quote(path)} will be rejected: it {reason}" for path, reason in invalid.items()]
 
 
-def _invalid_dates(options: Options, files: Mapping[str, PemFile]) -> dict[str, str]:
-    """Return why each listener's own certificate in `files` is not valid now, by path. Valid ones are omitted."""
+def _invalid_dates(options: Options, files: Mapping[str, PemFile], *, skew_s: int = 0) -> dict[str, str]:
+    """Return why each listener's own certificate in `files` is not valid now, by path.
+
+    Valid ones are omitted, and so are those that become valid within `skew_s`.
+    """
     now_s = clock.now_ns() / SECOND_NS
-    periods = _own_periods(options, files)
-    return {path: reason for path, period in periods.items() if (reason := why_invalid(period, now_s))}
+    invalid = {}
+    for path, period in _own_periods(options, files).items():
+        begins_soon = now_s < period.start_s <= now_s + skew_s
+        if not begins_soon and (reason := why_invalid(period, now_s)):
+            invalid[path] = reason
+    return invalid
 
 
 def _own_periods(options: Options, files: Mapping[str, PemFile]) -> dict[str, Validity]:

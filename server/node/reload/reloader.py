@@ -337,7 +337,9 @@ class Reloader:
 async def _login_refusal(options: Options) -> str:
     """Return why the embedded NATS server would refuse this server, or "" if it would not or that is unknown."""
     try:
-        return await asyncio.to_thread(login_error, options)
+        # A server whose mirror is denied a subject still serves, and must be able to revoke users and renew
+        # certificates. A reload reports that denial as its `start_error`.
+        return await asyncio.to_thread(login_error, options, tries_jetstream=False)
     except (OSError, ChildError) as error:  # a busy machine must not keep the operator from revoking a user
         logger.warning("Reload: %s", error)
         return ""

@@ -4,7 +4,7 @@ import json
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -14,6 +14,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from server.cli import signal_command
 from server.cli.evaluate import evaluate
 from server.cluster.ft.group import STANDBY_LINE
+from server.errors import ConfigError
+from server.nats.pem_files import read_all
+from server.node.reload.own_certificates import check_replacements
 from server.node.trial_login import login_error
 from tests.integration.process.start_edits import EDITS, NO_LOGIN, NO_SUBJECT, Base, Edit, cluster, users
 from tests.support.network.certificates import write_certificate, write_certificate_for
@@ -172,6 +175,22 @@ def test_user_is_revoked_although_the_next_start_would_fail(tmp_path: Path, capf
         assert not is_admitted(server.port)
 
 
+def test_user_is_revoked_although_a_mirror_lacks_its_permissions(tmp_path: Path, capfd: Capture) -> None:
+    installation = install(Base.PLAIN, tmp_path)
+    authorization = users('permissions { publish { deny: "$JS.API.>" } }')
+    installation.nats["authorization"] = authorization
+    installation.streaming |= {"user": "stan", "password": "secret", "jetstream": "{ mirror: [orders] }"}
+    installation.save()
+
+    with ConfiguredServer(directory=tmp_path) as server:
+        installation.nats["authorization"] = authorization.replace("user: app", "user: successor")
+        installation.save()
+        status, output = reload(server, capfd)
+
+        assert (status, "$JS.API.STREAM.INFO.orders" in output) == (1, True), output
+        assert not is_admitted(server.port)
+
+
 EXPIRED = datetime(2020, 1, 1, tzinfo=UTC)
 
 
@@ -191,6 +210,22 @@ def test_reload_keeps_a_valid_certificate_instead_of_an_expired_one(tmp_path: Pa
             assert status == 1
             assert f'no setting has changed: the certificate in "{files.cert}" expired' in output
             assert installation.publish(server.port) == ""
+
+
+@pytest.mark.parametrize(("early_by", "is_refused"), [(timedelta(minutes=4), False), (timedelta(hours=1), True)])
+def test_new_certificate_may_come_from_a_clock_that_is_slightly_ahead(
+    tmp_path: Path, early_by: timedelta, is_refused: bool
+) -> None:
+    installation = install(Base.PLAIN, tmp_path)
+    files = write_certificate(installation.authority, tmp_path, "tls", HOST)
+    installation.nats["tls"] = f'{{ cert_file: "{files.cert}", key_file: "{files.key}" }}'
+    installation.save()
+    options = evaluate({"c": str(tmp_path / "stan.conf")}, {}).options
+    loaded = read_all([files.cert])
+
+    write_certificate(installation.authority, tmp_path, "tls", HOST, not_before=datetime.now(UTC) + early_by)
+    with pytest.raises(ConfigError, match="is not valid before") if is_refused else nullcontext():
+        check_replacements(options, loaded, options)
 
 
 def test_user_is_revoked_although_the_loaded_certificate_has_expired(tmp_path: Path, capfd: Capture) -> None:
@@ -215,7 +250,7 @@ def test_user_is_revoked_although_the_loaded_certificate_has_expired(tmp_path: P
     ("jetstream", "allowed", "denied"),
     [
         ("mirror: [orders]", ["orders"], "$JS.API.STREAM.INFO.orders"),
-        ('mirror: ["orders.>"]', ["orders.>"], "$JS.API.STREAM.INFO."),
+        ('mirror: ["orders.>"]', ["orders.>", "$JS.API.STREAM.INFO.orders-eu"], ""),
         ('source: ["orders=ORDERS"]', [], "$JS.API.STREAM.INFO.ORDERS"),
         ('mirror: [orders], prefix: "js."', ["$JS.API.>", "orders"], "js.orders"),
         ('mirror: [orders, "jobs.>"], source: ["a=A"], prefix: "js."', ["$JS.API.>", "js.orders", "js.jobs.eu"], ""),
