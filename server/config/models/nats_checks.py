@@ -20,6 +20,9 @@ _NATS_DEFAULTS: Final = {"max_payload": 1024 * 1024, "max_pending": 64 * 1024 * 
 PAYLOAD_MIN_BYTES: Final = 100
 """Minimum `max_payload`, however short the subjects in a connect response are."""
 
+_RESPONSE_MAX_BYTES: Final = 32 * 1024
+"""An upper bound on a connect response. It has six subjects, and NATS allows about 4 KiB for each."""
+
 _LISTENERS: Final = ("cluster", "gateway", "leaf", "leafnodes", "websocket", "ws")
 _ADVERTISE_KEYS: Final = ("advertise", "cluster_advertise", "leafnode_advertise")
 _HOST_PORT: Final = re.compile(r"(\[[^\[\]]*\]|[^:\[\]]*)(:\s*[+-]?[0-9]+\s*)?")
@@ -47,10 +50,16 @@ def check_nats_settings(settings: Mapping[str, object], subjects: Subjects) -> N
 
 def payload_warnings(settings: Mapping[str, object], subjects: Subjects) -> list[str]:
     """Return a warning if `max_payload` lets only clients of protocol 0 connect, whose connect response is shorter."""
-    payload = max_payload(settings)
+    payload = _small_payload(settings)
     if payload is None or payload >= (least := _least_payload(subjects, has_pings=True)):
         return []
     return [f"max_payload should be at least {least} bytes, got {payload}: clients that send pings cannot connect"]
+
+
+def _small_payload(settings: Mapping[str, object]) -> int | None:
+    """Return `max_payload` if a connect response may not fit. Measuring one imports protobuf, which delays a start."""
+    payload = max_payload(settings)
+    return payload if payload is not None and payload < _RESPONSE_MAX_BYTES else None
 
 
 def _least_payload(subjects: Subjects, *, has_pings: bool) -> int:
@@ -59,7 +68,8 @@ def _least_payload(subjects: Subjects, *, has_pings: bool) -> int:
 
 def _check_sizes(settings: Mapping[str, object], subjects: Subjects) -> None:
     payload = max_payload(settings)
-    if payload is not None and payload < _least_payload(subjects, has_pings=False):
+    small = _small_payload(settings)
+    if small is not None and small < _least_payload(subjects, has_pings=False):
         least = _least_payload(subjects, has_pings=True)
         raise OptionError(
             f"max_payload must be at least {least} bytes, got {payload}: clients could not connect",
