@@ -95,6 +95,7 @@ def test_check_of_a_server_with_a_configuration_file_needs_little_memory(
     assert done.stdout == f"alive: {scheme}://{HOST}:{port}/healthz?kind=live\n"
     modules = set(done.stderr.split())
     assert modules.isdisjoint({"server.config", "asyncio", "dataclasses", "http", "logging", "subprocess"})
+    assert "unicodedata" not in modules
     assert ("ssl" in modules) == (scheme == "https")
     [peak_kib] = re.findall(r"VmHWM:\s+(\d+)", done.stderr)
     assert int(peak_kib) < limit_mib * 1024
