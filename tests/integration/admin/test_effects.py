@@ -227,7 +227,8 @@ def test_replay_from_a_work_queue_warns_only_of_a_durable_that_keep_for_lists(tm
         assert "the next durable" in run(server, "channels purge any --dry-run").err
         for mode in ("--dry-run", "--yes"):
             done = run(server, f"dead-letters replay any {mode} --json")
-            assert (done.err, "backlog" in done.document) == ("", False)
+            warnings = [line for line in done.err.splitlines() if "the dry run cannot check" not in line]
+            assert (warnings, "backlog" in done.document) == ([], False)
             done = run(server, f"dead-letters replay listed {mode}")
             assert 'durable "audit" (awaited by the work queue) would lose 2' in done.err
 

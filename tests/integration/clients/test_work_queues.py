@@ -1,6 +1,7 @@
 """Tests the work queue settings on real servers: with every store, through failovers, and with the extensions."""
 
 import asyncio
+import json
 import os
 import re
 import shutil
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from server.protocol.dead_letter import DeadLetter
 from tests.conformance.cluster_steps import publish_again
 from tests.conformance.steps import Clients, join, payloads, publish_numbered, replicated, restart
 from tests.releases.streams import DEADLINE_S, publish_to_stream, read_stream, request
@@ -537,7 +539,8 @@ async def test_jobs_above_a_lowered_max_payload_wait_until_they_are_skipped_or_f
             worker = await client.subscribe("jobs", durable_name="d", queue_group="g")
             await wait_problem(server, "stuck")
             status = await asyncio.to_thread(fetch, f"{server.monitoring_url}/streaming/statusz")
-            (consumer,) = re.findall(r"messages skip jobs 1 (--consumer=\d+)", status.text)
+            (skip,) = (command for problem in json.loads(status.text)["problems"] for command in problem["commands"])
+            (consumer,) = re.findall(r"messages skip jobs 1 (--consumer=\d+)", skip)
             await admin(server.url, "messages", "skip", "jobs", "1", consumer, "--yes")
             assert payloads(await worker.take(1)) == [b"2"]
             await wait_stored(server, "jobs", 2, last=4)
@@ -580,16 +583,20 @@ async def test_removing_an_unsubscribed_durable_announces_and_discards_its_jobs(
 
 @pytest.mark.spec("B474", "B479")
 async def test_lost_dead_letters_are_reported_and_a_replay_of_the_rest_waits_for_room(tmp_path: Path) -> None:
+    """The queue's own dead letters would wait, so another writer evicts the oldest two."""
     channels = f'jobs {{ max_msgs: 2, {BOUNDED}, max_deliveries: 2, dead_letters: "dead" }}, dead {{ max_msgs: 5 }}'
     with served(tmp_path, channels, "memory") as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
             broken = await client.subscribe("jobs", durable_name="d", auto_ack=False)
-            for seq, data in numbered(7):
+            for seq, data in numbered(5):
                 assert (await client.publish("jobs", data)).error == ""
                 await broken.next()
                 assert await ask(client, "term", seq) == OK
             await client.close_subscription(broken)
+            for seq in (6, 7):
+                origin = DeadLetter("jobs", seq, "d", "", 1).encode()
+                assert (await client.publish("dead", b"%d" % seq, reply=origin)).error == ""
             await wait_problem(server, "dead_letters_lost")
             metrics = fetch(f"{server.monitoring_url}/metrics").text.splitlines()
             assert [line.split()[-1] for line in metrics if line.startswith("stan_lost_messages_total")] == ["2"]
@@ -597,5 +604,5 @@ async def test_lost_dead_letters_are_reported_and_a_replay_of_the_rest_waits_for
                 await asyncio.to_thread(terminal.wait_for, '2 sent back, 3 waiting for room in channel "jobs"')
                 repaired = await client.subscribe("jobs", durable_name="d")
                 assert await asyncio.to_thread(terminal.wait_end) == 0
-            await wait_stored(server, "jobs", 0, last=12)
+            await wait_stored(server, "jobs", 0, last=10)
             assert payloads(repaired.received) == [b"3", b"4", b"5", b"6", b"7"]

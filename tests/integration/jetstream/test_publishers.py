@@ -34,7 +34,7 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Application]:
 def test_publishers_move_to_the_stream_and_back(app: Application) -> None:
     mirror(app, "orders")
     preview = run(app, "orders", "--dry-run")
-    assert (preview.status, "sync_interval" in preview.err) == (0, True)
+    assert (preview.status, "manual jetstream/storage fsync" in preview.err) == (0, True)
     assert app.publish("orders", "3") == ""
 
     move(app, "orders")
