@@ -3,6 +3,7 @@
 import asyncio
 import json
 import urllib.request
+from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -156,6 +157,16 @@ def unflagged_duplicates(received: Iterable[pb.MsgProto]) -> list[int]:
             wrong.append(message.sequence)
         seen.add(message.sequence)
     return wrong
+
+
+def repeated_originals(received: Iterable[pb.MsgProto]) -> list[int]:
+    """Return the sequences that were delivered more than once without the redelivered flag (B420).
+
+    Use this instead of `unflagged_duplicates` if a leader is paused while it delivers. The pause can fall between its
+    lease check and its write to NATS, and the original then arrives after the next leader's flagged copy.
+    """
+    counts = Counter(message.sequence for message in received if not message.redelivered)
+    return [sequence for sequence, count in counts.items() if count > 1]
 
 
 def numbers(*subscriptions: RawSubscription) -> set[bytes]:

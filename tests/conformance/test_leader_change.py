@@ -4,7 +4,6 @@ Three nodes share one NATS server. The leader is killed, stopped gracefully, or 
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 
@@ -25,6 +24,7 @@ from tests.conformance.cluster_steps import (
     numbers,
     publish_again,
     read_all,
+    repeated_originals,
     unflagged_duplicates,
 )
 from tests.conformance.steps import (
@@ -190,8 +190,7 @@ async def test_new_leader_redelivers_the_pending_messages_of_a_queue_group(
             [holder, worker],
             lambda _: held <= {m.sequence for one in (holder, worker) for m in one.received if m.redelivered},
         )
-    unflagged = Counter(m.sequence for one in (holder, worker) for m in one.received if not m.redelivered)
-    assert all(count == 1 for count in unflagged.values())
+    assert repeated_originals(holder.received + worker.received) == []
 
 
 @pytest.mark.spec("B380", "B395")
@@ -299,7 +298,7 @@ async def test_short_pause_of_the_leader_loses_no_message(nodes: ThreeNodes, cli
             leader.resume()
         await publisher.wait_more(20)
     await subscription.wait_until(lambda: set(publisher.acked) <= numbers(subscription))
-    assert unflagged_duplicates(subscription.received) == []
+    assert repeated_originals(subscription.received) == []
     await read_all(client, channel, publisher.acked[-1])
 
 
@@ -409,7 +408,7 @@ async def test_uncommitted_requests_are_not_acknowledged_and_can_be_retried(
     assert durable.error in ("", "stan: duplicate durable registration")
 
 
-@pytest.mark.spec("B397", "B403")
+@pytest.mark.spec("B397", "B403", "B420")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_rapid_leader_changes_lose_no_acked_message(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
@@ -425,7 +424,7 @@ async def test_rapid_leader_changes_lose_no_acked_message(nodes: ThreeNodes, cli
         old.resume()
         await publisher.wait_more(50)
     await subscription.wait_until(lambda: set(publisher.acked) <= numbers(subscription))
-    assert unflagged_duplicates(subscription.received) == []
+    assert repeated_originals(subscription.received) == []
     stored = {message.data for message in await read_all(client, channel, publisher.acked[-1])}
     assert set(publisher.acked) <= stored
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from server.broker.delivery.plain import PlainDispatcher
 from server.config.models.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
@@ -377,6 +378,24 @@ def test_delivery_waits_if_the_lease_lapses_while_the_ack_that_allows_it_is_proc
     assert leader.seqs("in") == []
     release(leader)
     assert leader.seqs("in") == [2]
+
+
+@pytest.mark.spec("R7", "B401", "B420")
+def test_buffered_delivery_is_dropped_if_the_leader_is_replaced_before_it_is_written(leader, monkeypatch):
+    """The process is paused after it has put the delivery into the output buffer, which the PubAck shares."""
+    me = leader.client()
+    me.subscribe("foo", "in")
+    send_new = PlainDispatcher.send_new
+
+    def send_and_lapse(*arguments):
+        send_new(*arguments)
+        leader.is_confirmed = False
+
+    monkeypatch.setattr(PlainDispatcher, "send_new", send_and_lapse)
+    me.publish("foo")
+    leader.lose()
+    assert [ack.error for ack in leader.pub_acks()] == [""]
+    assert leader.seqs("in") == []
 
 
 # ---- clocks
