@@ -162,7 +162,7 @@ def unflagged_duplicates(received: Iterable[pb.MsgProto]) -> list[int]:
 def repeated_originals(received: Iterable[pb.MsgProto]) -> list[int]:
     """Return the sequences that were delivered more than once without the redelivered flag (B420).
 
-    Use this instead of `unflagged_duplicates` if a leader is paused while it delivers. The pause can fall between its
+    Use this instead of `unflagged_duplicates` if a paused leader is replaced. The pause can fall between its
     lease check and its write to NATS, and the original then arrives after the next leader's flagged copy.
     """
     counts = Counter(message.sequence for message in received if not message.redelivered)

@@ -298,7 +298,7 @@ async def test_short_pause_of_the_leader_loses_no_message(nodes: ThreeNodes, cli
             leader.resume()
         await publisher.wait_more(20)
     await subscription.wait_until(lambda: set(publisher.acked) <= numbers(subscription))
-    assert repeated_originals(subscription.received) == []
+    assert unflagged_duplicates(subscription.received) == []
     await read_all(client, channel, publisher.acked[-1])
 
 
